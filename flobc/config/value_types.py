@@ -80,6 +80,12 @@ def duration(min_ms: int = 0, max_ms: int = _YEAR_MS) -> ValueType:
     return _quantity("TIME", expected, _MS, min_ms, max_ms)
 
 
+def short_duration() -> ValueType:
+    """Return the kind for durations that are multiplied by thousands. Values are whole microseconds."""
+    expected = "a time of at most an hour with its unit (ms or s), such as 1.5ms"
+    return _quantity("TIME", expected, {"ms": 1_000, "s": 1_000_000}, 0, 1_000 * _HOUR_MS)
+
+
 def rate() -> ValueType:
     """Return the kind for data rates. Values are bytes per second."""
     expected = "bytes per second with their unit (B/s, kB/s, MB/s or GB/s), such as 5MB/s"

@@ -10,6 +10,9 @@ from dataclasses import dataclass
 
 from flobc.protocol.parameter_fields import PPM
 
+ASSESSMENT_EVALUATIONS = 4
+"""On the virtual clock, an assessment takes as long as this many evaluations: one is real, and training costs three."""
+
 
 def derive_bits(seed: int, *labels: object) -> int:
     """Return 64 bits that depend only on ``seed`` and the labels."""
@@ -32,6 +35,12 @@ class Durations:
     score_ms: int = 20
     evaluate_ms: int = 20
     aggregate_ms: int = 50
+    per_update_us: int = 0
+    per_validator_us: int = 0
+
+    def compute_aggregate_ms(self, updates: int, validators: int) -> int:
+        """Return the mean time in which a closed round with so many updates and validators becomes a block."""
+        return self.aggregate_ms + (updates * self.per_update_us + validators * self.per_validator_us) // 1000
 
     def draw(self, mean_ms: int, *labels: object) -> int:
         """Return a duration near ``mean_ms``. The same seed and labels always give the same duration."""

@@ -25,6 +25,7 @@ from typing import TypeVar
 
 from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
 from flobc.node.chain_followers import Environment, LogFollower
+from flobc.node.seeds import ASSESSMENT_EVALUATIONS
 from flobc.ports.scorer import Scorer
 from flobc.ports.stores import ReadingStores, SealStore
 from flobc.ports.telemetry import mark
@@ -67,9 +68,6 @@ from flobc.protocol.roles.duty_types import (
 )
 from flobc.protocol.roles.masking_duties import MaskingRole, build_seed_shares, on_announced, on_endorsed
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
-
-ASSESSMENT_EVALUATIONS = 4
-"""On the virtual clock, an assessment takes as long as this many evaluations: one is real, and training costs three."""
 
 T = TypeVar("T")
 
@@ -208,7 +206,7 @@ class ValidatorNode:
             self._start(
                 ("aggregate", height),
                 lambda: scorer.aggregate(duty.closed, parent),
-                durations.aggregate_ms,
+                durations.compute_aggregate_ms(len(duty.closed.body.decisions), len(self._state.validators)),
                 lambda result: self._on_result(height, result),
             )
         elif isinstance(duty, ForgetUpdates):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import signal
@@ -16,7 +17,8 @@ import pytest
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.local_system_directory import load_plan
 from flobc.cli.main import main
-from flobc.ops.load_test.measurement import MEASUREMENTS
+from flobc.ops.load_test.calibration import fit_costs
+from flobc.ops.load_test.measurement import MEASUREMENTS, load_measurements
 from flobc.ops.local.system import INVITATION
 from tests.support import warm_launcher
 from tests.support.costs import count_system
@@ -123,6 +125,7 @@ def test_a_load_test_and_its_going_on(
         assert line["cores"]["trainer"] > 0
         assert line["settings"].startswith("task synthetic")
         assert "sync bsp" in line["settings"]
+    assert fit_costs(load_measurements(out), math.inf).training_s > 0
     (out / MEASUREMENTS).write_text("\n".join([lines[0], *lines[2:], ""]))
     assert main(command) == 0
     again = (out / MEASUREMENTS).read_text().splitlines()

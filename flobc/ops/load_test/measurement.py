@@ -36,7 +36,7 @@ from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import ChainParams, SyncParams
 from flobc.runtime.settings import find_tls
 from flobc.text.formatting import show_count
 
@@ -64,6 +64,7 @@ class Measurement:
     - ``blocks``: which blocks of which chain were measured, and with how many members, read from the chain.
     - ``min_interval_s``: the shortest round that the trainers allow, or None if unknown.
     - ``joining_blocks``: how many blocks after they were ready all trainers had taken part; None if none was added.
+    - ``sync``, ``round_timeout_ms``: the chain's synchronisation scheme and its timeout.
     """
 
     trainers: int
@@ -84,6 +85,8 @@ class Measurement:
     blocks: str = ""
     min_interval_s: float | None = None
     joining_blocks: int | None = None
+    sync: str = ""
+    round_timeout_ms: int = SyncParams.round_timeout_ms
 
     @property
     def step(self) -> LoadStep:
@@ -126,15 +129,20 @@ class MeasurementFile:
 
     def load(self) -> list[Measurement]:
         """Return all complete measurements."""
-        return load_json_lines(
-            self._path, lambda data: Measurement(**{**data, "round_s": tuple(map(float, data["round_s"]))})
-        )
+        return load_measurements(self._path.parent)
 
     def append(self, measurement: Measurement) -> None:
         """Save a measurement."""
         whole = (read_regular(self._path, _MAX_BYTES) or b"").rpartition(b"\n")[0]
         line = json.dumps(dataclasses.asdict(measurement), sort_keys=True).encode()
         write_atomically(self._path, [whole + b"\n" if whole else b"", line + b"\n"])
+
+
+def load_measurements(directory: Path) -> list[Measurement]:
+    """Return all complete measurements in the output of a load test."""
+    return load_json_lines(
+        directory / MEASUREMENTS, lambda data: Measurement(**{**data, "round_s": tuple(map(float, data["round_s"]))})
+    )
 
 
 def _find_change(stored: bytes, described: Mapping[str, Any]) -> str | None:
@@ -350,6 +358,8 @@ class StepRunner:
             others_share=compute_others_share(*usage),
             checks=checks,
             settings=_describe_settings(self._genesis.task, configuration.params),
+            sync=configuration.params.sync.scheme,
+            round_timeout_ms=configuration.params.sync.round_timeout_ms,
             busy_share=busy_share,
             min_interval_s=min_interval_s,
             passes=self._book.count_passes(first.height + 1, last.height),

@@ -9,10 +9,13 @@ import dataclasses
 import math
 import statistics
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.chain.machine_info import describe_machine
+from flobc.errors import DataError
+from flobc.ops.load_test.calibration import SCENARIO, build_scenario, describe_costs, fit_costs
 from flobc.ops.load_test.conclusion import Limit, compute_passes, describe_conclusion, find_limit, is_equal_work
 from flobc.ops.load_test.measurement import SOURCE, Measurement, compute_percentile
 from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
@@ -238,13 +241,15 @@ _TITLES = (
 
 
 def write_report(plan: LoadPlan, target: str, output: Path, measurements: Sequence[Measurement]) -> None:
-    """Write ``report.csv``, ``report.json``, ``report.md`` and pictures into ``output``."""
+    """Write ``report.csv``, ``report.json``, ``report.md``, pictures and the calibrated scenario into ``output``."""
     results = compute_results(plan, measurements)
     texts = {
         "report.csv": _build_csv(results),
         "report.json": build_json(describe(plan, target, results), allow_nan=False),
         "report.md": build_markdown(plan, target, results, measurements),
     }
+    with suppress(DataError):  # the report says why
+        texts[SCENARIO] = build_scenario(fit_costs(measurements, plan.max_machine_share))
     write_files(output, texts)
     if results.points:
         draw(results, output)
@@ -341,6 +346,15 @@ def describe_quiet(results: LoadResults) -> str:
     )
 
 
+def describe_calibration(plan: LoadPlan, measurements: Sequence[Measurement]) -> str:
+    """Say how to simulate the measured system, or why the measurements do not allow it."""
+    try:
+        costs = fit_costs(measurements, plan.max_machine_share)
+    except DataError as error:
+        return str(error)
+    return " ".join([f"`flobc run --scenario {SCENARIO}` simulates a system of this speed.", *describe_costs(costs)])
+
+
 def build_markdown(plan: LoadPlan, target: str, results: LoadResults, measurements: Sequence[Measurement]) -> str:
     """Return the report for people."""
     lines = [
@@ -363,6 +377,10 @@ def build_markdown(plan: LoadPlan, target: str, results: LoadResults, measuremen
         "",
         *_build_fit(results),
         *_build_waiting(results),
+        "## Simulation",
+        "",
+        describe_calibration(plan, measurements),
+        "",
         "## Method",
         "",
         *_build_conditions(plan, target, measurements),

@@ -13,7 +13,7 @@ from pydantic import Field
 
 from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, OPTIONS, PARAMETERS, TRAINING, Given
-from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
+from flobc.config.value_types import ValueType, choice, duration, number, rate, share, short_duration, text, whole
 from flobc.protocol.parameter_fields import PPM
 from flobc.research.attacks.registry import parse_attack, parse_validator_attack
 from flobc.research.simulation.distributions import Constant, Distribution, Nodes, NodeSelection, distribution_of
@@ -125,6 +125,9 @@ class SpeedsScenario(FileModel):
     """Duration of scoring one update on a validator's shard."""
     evaluating: Annotated[int, parsed(duration())] = 20
     aggregating: Annotated[int, parsed(duration())] = 50
+    per_update: Annotated[int, parsed(short_duration())] = 0
+    per_validator: Annotated[int, parsed(short_duration())] = 0
+    """Microseconds that each of a block's updates, and each validator, adds to ``aggregating``."""
 
 
 class EventScenario(FileModel):

@@ -27,6 +27,8 @@ class Speeds:
             score_ms=scenario.scoring,
             evaluate_ms=scenario.evaluating,
             aggregate_ms=scenario.aggregating,
+            per_update_us=scenario.per_update,
+            per_validator_us=scenario.per_validator,
         )
 
     def get_mean_ms(self, trainer: int) -> float:
