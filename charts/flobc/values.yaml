@@ -1,5 +1,6 @@
 # Settings of the chart. Helm refuses unknown keys and wrong values by values.schema.json. README.md lists all
 # settings; it is generated from these comments. The defaults fit minikube; values-production.yaml is for real use.
+# Which ratio, trust policy and synchronisation? See docs/operate/choose-values.md, or run: flobc docs choose-values
 
 # The prefix of all object names; "" means the release's name and "flobc".
 fullnameOverride: ""

@@ -2,15 +2,13 @@
 title: Codecs
 question: >
   Updates and steps travel as float32, or as signs or sparse with error feedback. How many bits does a parameter take, and how
-  much accuracy is lost, if parties differ? Do the rules still protect minorities and resist attackers?
+  much accuracy is lost, if parties differ? Do the rules still protect minorities?
 seeds: 3
 notes:
   - >
-    The task is that of the experiments heterogeneity and robustness. "fedavg" is plain federated averaging with float32. All
+    The task is that of the experiment heterogeneity. "fedavg" is plain federated averaging with float32. All
     other rows have the default rules, with joint scoring and Nesterov momentum. "sparse" sends 1 of 16 coordinates.
     Bits are counted in both directions together.
-  - >
-    "honest-alone" is dense federated averaging without the three attackers. The attacks are those of the experiment robustness.
 simulation:
   run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
@@ -55,45 +53,28 @@ parts:
     measures: [worst_site_accuracy, final_accuracy, rejected_share]
     charts:
       - {kind: heat_map, title: Worst site, measure: worst_site_accuracy, x: codec, y: data}
-  - name: attackers
-    title: Three of ten trainers attack a sparse chain
-    seeds: 1
-    simulation: {run: {codec: sparse}}
-    axes:
-      - *data
-      - &attacks
-        name: attack
-        points:
-          - name: honest-alone
-            simulation: {run: {preset: fedavg, codec: float32}, data: {validator_partition: iid}, attacks: {trainers: ["absent@0.3"]}}
-          - {name: sign_flip, worst_of: ["sign_flip:factor=1@0.3", "sign_flip:factor=3@0.3"]}
-          - {name: label_flip, simulation: {attacks: {trainers: ["label_flip@0.3"]}}}
-          - {name: noise, worst_of: ["gaussian:std=0.01@0.3", "gaussian:std=0.05@0.3"]}
-          - {name: ipm, worst_of: ["ipm:epsilon=0.5@0.3", "ipm:epsilon=2@0.3"]}
-          - {name: alie, worst_of: ["alie:z=0.5@0.3", "alie:z=1.5@0.3"]}
-          - {name: min_max, simulation: {attacks: {trainers: ["min_max@0.3"]}}}
-    measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
-    charts:
-      - {kind: heat_map, title: Accuracy under attack, measure: settled_accuracy, x: data, y: attack}
-  - name: attackers-of-signs
-    title: Three of ten trainers attack a chain of signs
-    seeds: 1
-    simulation: {run: {codec: sign}, data: {partition: "dirichlet:0.5"}}
-    axes: [*attacks]
-    measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
-    charts:
-      - {kind: points, title: Accuracy under attack, measure: settled_accuracy, x: attack}
-paper:
-  - claim: With sparse updates and steps, accuracy is at most 1 point below dense FedAvg.
-    source: ours
+answer:
+  - claim: With SGD, sparse updates cost at most 1 point against dense FedAvg.
     part: codecs
     measure: settled_accuracy
     of: {codec: sparse}
     less: {codec: fedavg}
     over: data
     at_least: -1
+  - claim: They need about 1 bit for each parameter, instead of 64.
+    part: codecs
+    measure: bits_per_parameter
+    of: {codec: sparse}
+    over: data
+    at_most: 1.1
+  - claim: With AdamW and two classes at each trainer, signs are more accurate than sparse updates.
+    part: adamw
+    measure: settled_accuracy
+    of: {data: label-2, codec: sign}
+    less: {data: label-2, codec: sparse}
+    at_least: 0
+paper:
   - claim: With signs, accuracy is at most 1 point below dense FedAvg.
-    source: ours
     part: codecs
     measure: settled_accuracy
     of: {codec: sign}
@@ -101,7 +82,6 @@ paper:
     over: data
     at_least: -1
   - claim: With signs and AdamW, accuracy is at most 1 point below dense FedAvg.
-    source: ours
     part: adamw
     measure: settled_accuracy
     of: {codec: sign}
@@ -109,7 +89,6 @@ paper:
     over: data
     at_least: -1
   - claim: With signs, the worst site is at most 3 points below dense FedAvg.
-    source: ours
     part: minority
     measure: worst_site_accuracy
     of: {codec: sign}
@@ -117,41 +96,9 @@ paper:
     over: data
     at_least: -3
   - claim: With sparse updates and steps, the worst site is at most 3 points below dense FedAvg.
-    source: ours
     part: minority
     measure: worst_site_accuracy
     of: {codec: sparse}
     less: {codec: fedavg}
     over: data
     at_least: -3
-  - claim: In the row iid, no attack on a sparse chain ends more than 2 points below the honest trainers alone.
-    source: ours
-    part: attackers
-    measure: settled_accuracy
-    of: {data: iid}
-    less: {data: iid, attack: honest-alone}
-    over: attack
-    at_least: -2
-  - claim: In the row dirichlet-0.5, no attack on a sparse chain ends more than 2 points below the honest trainers alone.
-    source: ours
-    part: attackers
-    measure: settled_accuracy
-    of: {data: dirichlet-0.5}
-    less: {data: dirichlet-0.5, attack: honest-alone}
-    over: attack
-    at_least: -2
-  - claim: In the row label-2, no attack on a sparse chain ends more than 2 points below the honest trainers alone.
-    source: ours
-    part: attackers
-    measure: settled_accuracy
-    of: {data: label-2}
-    less: {data: label-2, attack: honest-alone}
-    over: attack
-    at_least: -2
-  - claim: With dirichlet:0.5, no attack on a chain of signs ends more than 2 points below the honest trainers alone.
-    source: ours
-    part: attackers-of-signs
-    measure: settled_accuracy
-    less: {attack: honest-alone}
-    over: attack
-    at_least: -2

@@ -47,6 +47,19 @@ parts:
     measures: [final_accuracy, settled_accuracy, best_accuracy, best_round]
     charts:
       - {kind: curves, title: Test accuracy by round on the digits, x: round, lines: side}
+answer:
+  - claim: On MNIST, keeping the data distributed costs at most 1 point.
+    part: mnist
+    measure: final_accuracy
+    of: {side: centralised}
+    less: {side: decentralised}
+    at_most: 1
+  - claim: On the small digits, it costs at most 2 points.
+    part: digits
+    measure: final_accuracy
+    of: {side: centralised}
+    less: {side: decentralised}
+    at_most: 2
 paper:
   - claim: Decentralised learning stays within half a point of centralised learning.
     source: FLoBC, arXiv 2112.11873; the number is from a replication that cites the journal version
@@ -57,7 +70,6 @@ paper:
     less: {side: decentralised}
     at_most: 0.5
   - claim: On the small digits too, decentralised learning stays within half a point of centralised learning.
-    source: ours
     part: digits
     measure: final_accuracy
     of: {side: centralised}

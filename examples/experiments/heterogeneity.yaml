@@ -63,9 +63,28 @@ parts:
       - *rules
     measures: *measures
     charts: *charts
+answer:
+  - claim: In eight ways to divide the data, the default rules are never more than 3 points below FedAvg.
+    part: alike
+    measure: final_accuracy
+    of: {rules: default}
+    less: {rules: fedavg}
+    over: data
+    at_least: -3
+  - claim: With the same kind of data everywhere, they gain accuracy from their server optimiser, which FedAvg lacks.
+    part: alike
+    measure: final_accuracy
+    of: {data: iid, rules: default}
+    less: {data: iid, rules: no-optimizer}
+    at_least: 0
+  - claim: Without it, a minority whose kind of images only one validator has loses more than 10 points.
+    part: skewed
+    measure: worst_site_accuracy
+    of: {data: rotated, rules: no-optimizer}
+    less: {data: rotated, rules: fedavg}
+    at_most: -10
 paper:
   - claim: With validators that are alike, the default rules are at most 1 point below FedAvg.
-    source: ours
     part: alike
     measure: final_accuracy
     of: {rules: default}
@@ -73,7 +92,6 @@ paper:
     over: data
     at_least: -1
   - claim: With validators that are alike, the default rules are at most 3 points below FedAvg at the worst site.
-    source: ours
     part: alike
     measure: worst_site_accuracy
     of: {rules: default}
@@ -81,7 +99,6 @@ paper:
     over: data
     at_least: -3
   - claim: With validators that are alike, the rules without a server optimiser are at most 1 point below FedAvg.
-    source: ours
     part: alike
     measure: final_accuracy
     of: {rules: no-optimizer}
@@ -89,7 +106,6 @@ paper:
     over: data
     at_least: -1
   - claim: With validators that are alike, the rules without a server optimiser are at most 3 points below FedAvg at the worst site.
-    source: ours
     part: alike
     measure: worst_site_accuracy
     of: {rules: no-optimizer}
@@ -97,7 +113,6 @@ paper:
     over: data
     at_least: -3
   - claim: With skewed validators, the default rules are at most 1 point below FedAvg.
-    source: ours
     part: skewed
     measure: final_accuracy
     of: {rules: default}
@@ -105,7 +120,6 @@ paper:
     over: data
     at_least: -1
   - claim: With skewed validators, the default rules are at most 3 points below FedAvg at the worst site.
-    source: ours
     part: skewed
     measure: worst_site_accuracy
     of: {rules: default}
@@ -113,7 +127,6 @@ paper:
     over: data
     at_least: -3
   - claim: With skewed validators, the rules without a server optimiser are at most 1 point below FedAvg.
-    source: ours
     part: skewed
     measure: final_accuracy
     of: {rules: no-optimizer}
@@ -121,7 +134,6 @@ paper:
     over: data
     at_least: -1
   - claim: With skewed validators, the rules without a server optimiser are at most 3 points below FedAvg at the worst site.
-    source: ours
     part: skewed
     measure: worst_site_accuracy
     of: {rules: no-optimizer}
@@ -129,27 +141,23 @@ paper:
     over: data
     at_least: -3
   - claim: In the row dirichlet-0.1, the default rules are at least 2 points above FedAvg.
-    source: ours
     part: alike
     measure: final_accuracy
     of: {data: dirichlet-0.1, rules: default}
     less: {data: dirichlet-0.1, rules: fedavg}
     at_least: 2
   - claim: In the row dirichlet-0.1, the default rules reach FedAvg's final accuracy within 24 of its 40 rounds.
-    source: ours
     part: alike
     measure: rounds_to_baseline
     of: {data: dirichlet-0.1, rules: default}
     at_most: 24
   - claim: In the row label-2, the default rules are at least 2 points above FedAvg.
-    source: ours
     part: alike
     measure: final_accuracy
     of: {data: label-2, rules: default}
     less: {data: label-2, rules: fedavg}
     at_least: 2
   - claim: In the row label-2, the default rules reach FedAvg's final accuracy within 24 of its 40 rounds.
-    source: ours
     part: alike
     measure: rounds_to_baseline
     of: {data: label-2, rules: default}

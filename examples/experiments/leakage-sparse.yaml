@@ -47,9 +47,8 @@ parts:
       - *positions
     measures: *measures
     charts: *charts
-paper:
+answer:
   - claim: With the default training, an outsider finds hardly more in sparse steps than in dense ones.
-    source: ours
     part: default
     measure: advantage
     of: {codec: sparse, position: an outsider}
@@ -57,24 +56,22 @@ paper:
     over: attack
     at_most: 5
   - claim: After a single step, an outsider finds hardly more in sparse steps than in dense ones.
-    source: ours
     part: one-step
     measure: advantage
     of: {codec: sparse, position: an outsider}
     less: {codec: int16, position: an outsider}
     over: attack
     at_most: 5
-  - claim: With the default training, an outsider finds hardly more in steps of signs than in dense ones.
-    source: ours
-    part: default
+  - claim: After a single step, an outsider finds hardly more in steps of signs than in dense ones.
+    part: one-step
     measure: advantage
     of: {codec: sign, position: an outsider}
     less: {codec: int16, position: an outsider}
     over: attack
     at_most: 5
-  - claim: After a single step, an outsider finds hardly more in steps of signs than in dense ones.
-    source: ours
-    part: one-step
+paper:
+  - claim: With the default training, an outsider finds hardly more in steps of signs than in dense ones.
+    part: default
     measure: advantage
     of: {codec: sign, position: an outsider}
     less: {codec: int16, position: an outsider}

@@ -105,50 +105,49 @@ parts:
     measures: [found, guessed, advantage]
     charts:
       - {kind: heat_map, title: With differential privacy, measure: advantage, x: position, y: attack}
-paper:
+answer:
   - claim: With the default settings, an outsider finds hardly more than by guessing.
-    source: ours
     part: default
     measure: advantage
     of: {payloads: encrypted, position: an outsider}
     over: attack
     at_most: 5
+  - claim: Without encryption, anybody recovers most private images from a single step.
+    part: one-step
+    measure: found
+    of: {attack: "images, any layers", payloads: open, position: an outsider}
+    at_least: 50
+  - claim: Even with encryption, the public models reveal some images if each trainer takes a single step on eight examples.
+    part: one-step
+    measure: advantage
+    of: {attack: "images, any layers", payloads: encrypted, position: an outsider}
+    at_least: 10
+paper:
   - claim: With the default settings, Kafka's host finds hardly more than by guessing.
-    source: ours
     part: default
     measure: advantage
     of: {payloads: encrypted, position: Kafka's host}
     over: attack
     at_most: 5
   - claim: With the default settings, another trainer finds hardly more than by guessing.
-    source: ours
     part: default
     measure: advantage
     of: {payloads: encrypted, position: another trainer}
     over: attack
     at_most: 5
   - claim: Encryption alone is enough if each trainer takes a single step on eight examples.
-    source: ours
     part: one-step
     measure: advantage
     of: {payloads: encrypted, position: an outsider}
     over: attack
     at_most: 5
   - claim: With differential privacy, not even a validator finds much more than by guessing.
-    source: ours
     part: private
     measure: advantage
     of: {position: one validator}
     over: attack
     at_most: 5
-  - claim: Without encryption, anybody recovers most private images from a single step.
-    source: ours
-    part: one-step
-    measure: found
-    of: {attack: "images, any layers", payloads: open, position: an outsider}
-    at_least: 50
   - claim: With secure aggregation, a validator finds no more than an outsider, and so no more than a trainer can.
-    source: ours
     part: masked
     measure: advantage
     of: {position: one validator}

@@ -35,4 +35,22 @@ parts:
     measures: *measures
     charts:
       - {kind: curves, title: Test accuracy by round on MNIST, x: round, lines: epsilon, panels: trainers}
-paper: []
+answer:
+  - claim: With ten trainers, an epsilon of 8 costs at most 5 points on MNIST.
+    part: mnist
+    measure: final_accuracy
+    of: {trainers: "10", epsilon: none}
+    less: {trainers: "10", epsilon: "8"}
+    at_most: 5
+  - claim: An epsilon of 1 costs at most 10 points.
+    part: mnist
+    measure: final_accuracy
+    of: {trainers: "10", epsilon: none}
+    less: {trainers: "10", epsilon: "1"}
+    at_most: 10
+  - claim: It costs more than 10 points if a hundred trainers share the same examples.
+    part: mnist
+    measure: final_accuracy
+    of: {trainers: "100", epsilon: none}
+    less: {trainers: "100", epsilon: "1"}
+    at_least: 10

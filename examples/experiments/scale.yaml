@@ -23,10 +23,10 @@ parts:
       run: {validators: 4}
     axes:
       - {name: trainers, key: run.trainers, values: [10, 30, 100, 300, 1000, 3000, 10000]}
-    measures: &measures [seconds_per_round, seconds, memory_mib, virtual_s, accepted, payload_bytes, log_bytes]
+    measures: &measures [seconds_per_round, seconds, memory_mib, virtual_s, accepted, payload_kb, log_kb]
     charts:
       - {kind: points, title: Processor time a round, measure: seconds_per_round, x: trainers, scale: log_log}
-      - {kind: points, title: Log a round, measure: log_bytes, x: trainers, scale: log_log}
+      - {kind: points, title: Log a round, measure: log_kb, x: trainers, scale: log_log}
       - {kind: points, title: Memory, measure: memory_mib, x: trainers, scale: log_log}
   - name: validators
     title: Validators, with 10, 100 and 1,000 trainers (up to 100,000 votes a round)
@@ -36,5 +36,5 @@ parts:
     measures: *measures
     charts:
       - {kind: points, title: Processor time a round, measure: seconds_per_round, x: validators, lines: trainers, scale: log_log}
-      - {kind: points, title: Log a round, measure: log_bytes, x: validators, lines: trainers, scale: log_log}
+      - {kind: points, title: Log a round, measure: log_kb, x: validators, lines: trainers, scale: log_log}
       - {kind: points, title: Virtual time, measure: virtual_s, x: validators, lines: trainers, scale: log}

@@ -136,9 +136,28 @@ parts:
           - {name: unscored, simulation: {run: {scoring: none}}}
     measures: *measures
     charts: *charts
+answer:
+  - claim: Four sites with a table come within 2 points of pooled training.
+    part: table
+    measure: final_accuracy
+    of: {situation: 4-sites, training: default}
+    less: {situation: 4-sites, training: pooled}
+    at_least: -2
+  - claim: A site whose inputs differ from all others can be better off alone.
+    part: table
+    measure: worst_site_accuracy
+    of: {situation: other-inputs, training: alone}
+    less: {situation: other-inputs, training: default}
+    at_least: 0
+  - claim: Hiding the updates by secure aggregation costs at most 2 points more than not scoring them.
+    part: masked
+    measure: final_accuracy
+    of: {training: masked}
+    less: {training: unscored}
+    over: situation
+    at_least: -2
 paper:
   - claim: Secure aggregation costs at most half a point.
-    source: ours
     part: masked
     measure: final_accuracy
     of: {training: masked}
@@ -146,7 +165,6 @@ paper:
     over: situation
     at_least: -0.5
   - claim: With a table, the defaults are at most 2 points below pooled training.
-    source: ours
     part: table
     measure: final_accuracy
     of: {training: default}
@@ -154,7 +172,6 @@ paper:
     over: situation
     at_least: -2
   - claim: With a table, the defaults are at most 5 points below pooled training at the worst site.
-    source: ours
     part: table
     measure: worst_site_accuracy
     of: {training: default}
@@ -162,7 +179,6 @@ paper:
     over: situation
     at_least: -5
   - claim: With a table, the defaults are at most 1 point below FedAvg.
-    source: ours
     part: table
     measure: final_accuracy
     of: {training: default}
@@ -170,7 +186,6 @@ paper:
     over: situation
     at_least: -1
   - claim: With a table, the defaults are at most 3 points below FedAvg at the worst site.
-    source: ours
     part: table
     measure: worst_site_accuracy
     of: {training: default}
@@ -178,7 +193,6 @@ paper:
     over: situation
     at_least: -3
   - claim: With images, the defaults are at most 2 points below pooled training.
-    source: ours
     part: images
     measure: final_accuracy
     of: {training: default}
@@ -186,7 +200,6 @@ paper:
     over: situation
     at_least: -2
   - claim: With images, the defaults are at most 5 points below pooled training at the worst site.
-    source: ours
     part: images
     measure: worst_site_accuracy
     of: {training: default}
@@ -194,7 +207,6 @@ paper:
     over: situation
     at_least: -5
   - claim: With images, the defaults are at most 1 point below FedAvg.
-    source: ours
     part: images
     measure: final_accuracy
     of: {training: default}
@@ -202,7 +214,6 @@ paper:
     over: situation
     at_least: -1
   - claim: With images, the defaults are at most 3 points below FedAvg at the worst site.
-    source: ours
     part: images
     measure: worst_site_accuracy
     of: {training: default}

@@ -1,70 +1,109 @@
-# The paper's synchronisation study: accuracy after thirty rounds and after ten virtual minutes, with and without stragglers.
+# Should a round wait for slow trainers?
 title: Synchronisation schemes
 question: >
-  Six trainers and three validators use bulk synchronous (bsp), stale synchronous (ssp), barrierless (bap) or adaptive
-  rounds. A barrierless round closes when all updates of active trainers are decided, or 60 % of them. Which scheme learns
-  most per round, and which one in ten minutes? Is the answer different if a third of the trainers are four times slower?
-seeds: 3
+  Two of ten trainers are four times slower than the others. Which scheme has the best model after the same time, and
+  which after the same number of trainings? What changes if only the slow trainers have two of the ten classes?
+seeds: 5
+first_seed: 101  # the study was designed with lower ones
 notes:
-  - Trust is uniform, as in the published study, and the round timeout is 40 s.
   - >
-    In the prototype, a bsp round always lasted a fixed period. Here it closes as soon as the updates of all trainers are
-    decided, and after one round timeout at the latest. So bsp loses no time if all trainers are equally fast.
-  - Times are virtual. Training takes 10 s on average and varies by up to a fifth. Links have a latency of 20 ms.
-simulation:
-  run: {task: "mnist:mlp", preset: paper, trainers: 6, validators: 3, rounds: 30, trust: none, round_timeout: 40s}
-  training: {steps: 30}
-  speeds: {training: 10s, variation: 20%}
+    The times are those of the experiment ratio, but trainings vary by up to a fifth. A training takes 2.8 s, and 11 s at the
+    slow trainers. The round timeout is the default of one minute, except in the rows with "6 s".
+  - By default, an update may be 4 blocks late. With "staleness 16", those of the slow trainers are not too late for bap.
+  - With "own classes", each trainer has two classes, and shares them with one other trainer.
+  - The number of trainings includes those whose update came too late, or was replaced by a newer one.
+  - >
+    In the paper's parts, a bsp round always lasts its period of 40 s, as in the prototype. Trust is equal, every trainer draws
+    from the whole training set, and the model is linear. The paper gives no speeds; here a training takes 10 to 50 s.
 quick:
   run: {time_limit: 1min}
 parts:
-  - name: rounds
-    title: Thirty rounds
-    axes: &axes
+  - name: stragglers
+    title: Two slow trainers, for five minutes
+    fixed_time: true
+    baseline: {scheme: bsp}
+    simulation:
+      run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 1000, time_limit: 5min, encryption: false}
+      training: {steps: 8, batch_size: 50, learning_rate: 0.1}
+      speeds:
+        {training: 2818ms, scoring: 143ms, evaluating: 0ms, aggregating: 0ms, per_update: 10.94ms, per_validator: 118.62ms,
+         stragglers: [{trainers: [0, 5], factor: 4}]}
+    axes:
+      - name: slow trainers have
+        points:
+          - {name: the usual data}
+          - {name: their own classes, simulation: {data: {partition: "label:2"}}}
+      - name: scheme
+        points:
+          - {name: bsp}
+          - {name: bsp 6 s, simulation: {run: {round_timeout: 6s}}}
+          - {name: ssp, simulation: {run: {sync: ssp}}}
+          - {name: ssp 6 s, simulation: {run: {sync: ssp, round_timeout: 6s}}}
+          - {name: bap, simulation: {run: {sync: bap}}}
+          - {name: bap staleness 16, simulation: {run: {sync: bap, max_staleness: 16}}}
+          - {name: adaptive, simulation: {run: {sync: adaptive}}}
+    measures: [settled_accuracy, accuracy_gain, worst_site_accuracy, equal_work_accuracy, height, trainings]
+    charts:
+      - {kind: curves, title: Test accuracy by time, x: time, lines: scheme, panels: slow trainers have}
+  - name: paper-rounds
+    title: The paper's settings, for 30 rounds
+    simulation:
+      run: {task: "mnist:softmax", preset: prototype, trainers: 6, trust: none, round_timeout: 40s, rounds: 30}
+      training: &training {steps: 10}
+      data: &data {partition: shared}
+      speeds: &speeds {training: {uniform: {from: 10s, to: 50s}}}
+    axes: &schemes
       - name: scheme
         points:
           - {name: bsp, simulation: {run: {sync: bsp}}}
           - {name: ssp, simulation: {run: {sync: ssp}}}
           - {name: bap 1.0, simulation: {run: {sync: bap, majority_ratio: 100%}}}
           - {name: bap 0.6, simulation: {run: {sync: bap, majority_ratio: 60%}}}
-          - {name: adaptive, simulation: {run: {sync: adaptive}}}
-      - name: trainers
-        points:
-          - {name: alike}
-          - {name: a third four times slower, simulation: {speeds: {stragglers: [{share: 33%, factor: 4}]}}}
-    measures: [final_accuracy, settled_accuracy, virtual_s, rounds_per_minute, accepted, rejected_share]
+    measures: [settled_accuracy, trainings, rounds_per_minute]
     charts:
-      - {kind: curves, title: Test accuracy by round, x: round, lines: scheme, panels: trainers}
-  - name: minutes
-    title: Ten minutes
+      - {kind: curves, title: Test accuracy by round, x: round, lines: scheme}
+  - name: paper-minutes
+    title: The paper's settings, for ten minutes
     fixed_time: true
-    target: 90
     simulation:
-      run: {rounds: 1000, time_limit: 10min}
-    axes: *axes
-    measures: [final_accuracy, settled_accuracy, target_s, height, rounds_per_minute, accepted, rejected_share]
+      run: {task: "mnist:softmax", preset: prototype, trainers: 6, trust: none, round_timeout: 40s, rounds: 1000, time_limit: 10min}
+      training: *training
+      data: *data
+      speeds: *speeds
+    axes: *schemes
+    measures: [final_accuracy, height]
     charts:
-      - {kind: curves, title: Test accuracy by time, x: time, lines: scheme, panels: trainers}
-      - {kind: points, title: Time to 90 %, measure: target_s, x: scheme, lines: trainers}
+      - {kind: curves, title: Test accuracy by time, x: time, lines: scheme}
+answer:
+  - claim: "If slow trainers have their own classes, rounds must wait for them: bap ends more than 8 points below bsp."
+    part: stragglers
+    measure: accuracy_gain
+    of: {slow trainers have: their own classes, scheme: bap}
+    at_most: -8
+  - claim: With either kind of data, ssp learns at least as much as bsp in the same time, because fast trainers continue while it waits.
+    part: stragglers
+    measure: accuracy_gain
+    of: {scheme: ssp}
+    over: slow trainers have
+    at_least: 0
+  - claim: For the same number of trainings, bsp is more accurate than ssp.
+    part: stragglers
+    measure: equal_work_accuracy
+    of: {scheme: bsp}
+    less: {scheme: ssp}
+    over: slow trainers have
+    at_least: 0
 paper:
   - claim: Bulk synchronous rounds learn most per round.
     source: FLoBC, arXiv 2112.11873, as its definitions predict (numbers are not available)
-    part: rounds
+    differs: Under the other schemes, fast trainers train up to three times in a round.
+    part: paper-rounds
     measure: settled_accuracy
-    of: {trainers: a third four times slower}
     over: scheme
     highest: bsp
   - claim: Barrierless rounds at 60 % are the shortest.
     source: FLoBC, arXiv 2112.11873, as its definitions predict
-    part: minutes
-    measure: rounds_per_minute
-    of: {trainers: a third four times slower}
+    part: paper-minutes
+    measure: height
     over: scheme
     highest: bap 0.6
-  - claim: With stragglers, barrierless rounds at 60 % reach the target first.
-    source: ours
-    part: minutes
-    measure: target_s
-    of: {trainers: a third four times slower}
-    over: scheme
-    lowest: bap 0.6

@@ -6,6 +6,7 @@ import math
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 
 CONFIDENCE = 0.95
 
@@ -25,12 +26,18 @@ class Estimate:
 
     def __str__(self) -> str:
         if self.low is None or self.high is None:
-            return f"{self.mean:.3g}"
+            return show_digits(self.mean)
         above = self.high - self.mean
         below = self.mean - self.low
         if math.isclose(above, below, rel_tol=1e-6, abs_tol=1e-12):
-            return f"{self.mean:.3g} ± {above:.2g}"
-        return f"{self.mean:.3g} ({self.low:.3g} to {self.high:.3g})"
+            return f"{show_digits(self.mean)} ± {show_digits(above, 2)}"
+        return f"{show_digits(self.mean)} ({show_digits(self.low)} to {show_digits(self.high)})"
+
+
+def show_digits(value: float, digits: int = 3) -> str:
+    """Return a number with this many significant digits and without an exponent, such as ``204,000``."""
+    rounded = round(value, 9) + 0.0  # neither the error of a subtraction nor -0 is a result
+    return f"{Decimal(f'{rounded:.{digits}g}'):,f}"
 
 
 def get_interval(estimate: Estimate) -> Range | None:

@@ -22,6 +22,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.report.confidence_intervals import show_digits
 
 _DOTS_PER_INCH = 130
 INK = "#18202b"
@@ -229,7 +230,7 @@ def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> No
             axes.set_xlabel(labels.x)
         places.flat[0].set_ylabel(labels.y)
         if image is not None:
-            figure.colorbar(image, ax=places.ravel().tolist(), label=labels.title)
+            figure.colorbar(image, ax=places.ravel().tolist())
         _write(figure, path)
 
 
@@ -276,4 +277,4 @@ def _write_cells(axes: Axes, panel: HeatPanel, low: float, high: float) -> None:
                 continue
             share = (value - low) / (high - low) if high > low else 1.0
             colour = "white" if share < _DARK_BELOW else "black"
-            axes.text(column, index, f"{value:.3g}", ha="center", va="center", fontsize=7, color=colour)
+            axes.text(column, index, show_digits(value), ha="center", va="center", fontsize=7, color=colour)

@@ -42,7 +42,7 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     assert experiment(write(tmp_path), "--out", str(output), "--json") == 0
     actual = json.loads(capsys.readouterr().out)
     assert (actual["trials"], actual["missing"], actual["failed"]) == (4, 0, [])
-    assert [claim["met"] for claim in actual["claims"]] == [True]
+    assert [claim["outcome"] for claim in actual["claims"]] == ["met"]
     page = (output / "report.md").read_text()
     for words in ("# Tiny", "| It learns. |", "**met**", "| flobc_plus |", "one-4.png", "seeds 1 to 2", "FLoBC"):
         assert words in page
@@ -130,7 +130,7 @@ def test_a_trial_that_fails_is_told_and_tried_again(
     assert "1 of 2 trials are missing" in page
     assert "## Trials that failed" in page
     assert why in page
-    assert actual["claims"][0]["met"] is None
+    assert actual["claims"][0]["outcome"] == "open"
     assert len(read_trials(output)) == 1
 
 

@@ -94,6 +94,8 @@ def test_an_experiment_shows_what_comes_back(tmp_path: Path, capsys: pytest.Capt
     arguments = ["experiment", str(tmp_path / "small.yaml"), "--out", str(output), "--workers", "1", "--quiet"]
     assert main([*arguments, "--json"]) == 0
     actual = json.loads(capsys.readouterr().out)
-    assert (actual["trials"], [claim["met"] for claim in actual["claims"]]) == (1, [True])
+    (claim,) = actual["claims"]
+    assert (actual["trials"], claim["outcome"]) == (1, "open")  # one seed gives no interval
+    assert float(claim["found"].split()[0]) >= 90
     assert "| a validator |" in (output / "report.md").read_text()
     assert (output / "digits-1.png").is_file()

@@ -20,7 +20,7 @@ parts:
     target: 50
     axes:
       - {name: trust, key: run.trust, values: [none, flobc_plus]}
-    measures: [final_accuracy, target_round, payload_bytes, seconds, lowest_trust]
+    measures: [final_accuracy, target_round, payload_kb, seconds, lowest_trust]
     charts:
       - {kind: curves, title: By round, x: round, lines: trust}
       - {kind: curves, title: By time, x: time, lines: trust}
@@ -50,6 +50,8 @@ def make_result(accuracies: Sequence[float], **others: Any) -> TrialResult:
             "test_accuracy": list(accuracies),
             "accepted": [3] * len(accuracies),
             "rejected": [{"low_score": 1}] * len(accuracies),
+            "unused": [2] * len(accuracies),
+            "late": [1] * len(accuracies),
             "payload_bytes": [100] * len(accuracies),
             "log_bytes": [10] * len(accuracies),
         },

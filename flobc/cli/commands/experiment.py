@@ -23,7 +23,6 @@ if TYPE_CHECKING:  # flobc.research.experiments loads torch, so the functions im
     from flobc.research.experiments.report import ExperimentSummary
 
 EXIT_FAILED = 1
-_VERDICTS = {True: "met", False: "NOT met", None: "open"}
 
 
 @command(example="experiment reward-penalty --out results")
@@ -101,14 +100,11 @@ def print_summary(
         "trials": summary.trials,
         "missing": summary.missing,
         "failed": [failure.name for failure in summary.failures],
-        "claims": [
-            {"claim": verdict.claim.claim, "met": verdict.met, "found": verdict.explanation}
-            for verdict in summary.verdicts
-        ],
+        "claims": [verdict.describe() for verdict in summary.verdicts],
     }
     if not console.json:
         for verdict in summary.verdicts:
-            print(f"{_VERDICTS[verdict.met]}: {verdict.claim.claim} Here: {verdict.explanation}.")
+            print(f"{verdict.outcome}: {verdict.claim.claim} Here: {verdict.explanation}.")
     fields = [
         ("trials", f"{summary.trials - summary.missing} of {summary.trials}"),
         ("report", directory / "report.md"),

@@ -16,7 +16,7 @@ from flobc.config.file_validation import FileModel, parsed, read_model, require_
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
 from flobc.errors import UsageError
-from flobc.research.experiments.measures import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
+from flobc.research.experiments.measures import BASELINE_MEASURES, LEAKAGE_MEASURES, MEASURES
 from flobc.research.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.research.experiments.privacy_attacks.threat_models import POSITIONS
 from flobc.research.simulation.scenario import TrainerAttack
@@ -126,7 +126,7 @@ class Part(FileModel):
     target: Annotated[float | None, parsed(number(above=True))] = None
     """Test accuracy in percent that ``target_round`` and ``target_s`` refer to."""
     baseline: Choices = Field(default_factory=dict)
-    """The points with which ``rounds_to_baseline`` compares a trial. On all other axes, it keeps the trial's points."""
+    """The points with which ``BASELINE_MEASURES`` compare a trial. On all other axes, they keep the trial's points."""
     fixed_time: Annotated[bool, parsed(switch(True, False))] = False
     """Whether every simulation is meant to run until its ``time_limit``. If not, reaching the limit is a failure."""
     simulation: ScenarioPart | None = None
@@ -150,7 +150,7 @@ class Claim(FileModel):
     """
 
     claim: Prose
-    source: Prose
+    source: Prose = "ours"
     published: Prose = ""
     differs: Prose = ""
     """Why our setting differs from the published one, or why our result must differ."""
@@ -178,6 +178,8 @@ class Experiment(FileModel):
     quick: ScenarioPart | None = None
     """Changes that ``--quick`` makes to every simulation."""
     parts: tuple[Part, ...] = ()
+    answer: tuple[Claim, ...] = ()
+    """The claims with which the report opens. They are checked like all others, so a new run can refute them."""
     paper: tuple[Claim, ...] = ()
 
 
@@ -263,8 +265,9 @@ def read_experiment(name: str, text: str) -> ExperimentFile:
     _check_names(source, "parts", (part.name for part in experiment.parts))
     parts = tuple(_check_part(source, f"parts.{index}", part) for index, part in enumerate(experiment.parts))
     experiment = experiment.model_copy(update={"parts": parts})
-    for index, claim in enumerate(experiment.paper):
-        _check_claim(source, f"paper.{index}", claim, experiment)
+    for key, claims in (("answer", experiment.answer), ("paper", experiment.paper)):
+        for index, claim in enumerate(claims):
+            _check_claim(source, f"{key}.{index}", claim, experiment)
     return ExperimentFile(Path(name).stem, text, experiment)
 
 
@@ -325,7 +328,7 @@ def _check_target(source: SourceFile, path: str, measure: str | None, part: Part
     sentence = f"is {measure}, which requires a target; add the key target to the part."
     source.require(measure not in _TARGETED or part.target is not None, path, sentence)
     sentence = f"is {measure}, which requires a baseline; add the key baseline to the part."
-    source.require(measure != BASELINE_MEASURE or part.baseline, path, sentence)
+    source.require(measure not in BASELINE_MEASURES or part.baseline, path, sentence)
 
 
 def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> None:

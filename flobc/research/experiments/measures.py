@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import math
 import statistics
 from collections import defaultdict
@@ -43,8 +44,12 @@ Record = dict[str, Any]
 
 LAST_ROUNDS = 5
 """``settled_accuracy`` is the mean accuracy of this many last rounds, because the accuracy of one model fluctuates."""
-BASELINE_MEASURE = "rounds_to_baseline"
-"""The measure whose target is the final accuracy of the part's baseline with the same seed."""
+BASELINE_MEASURES = {
+    "rounds_to_baseline": "final_accuracy",
+    "accuracy_gain": "settled_accuracy",
+    "equal_work_accuracy": "trainings",
+}
+"""Measures that compare with the part's baseline. Their target is this measure of the baseline with the same seed."""
 _PERCENT = 100
 _POINTS = "points"
 _MINUTE_MS = 60_000
@@ -179,6 +184,34 @@ def _count_rounds_to_baseline(trial: TrialResult, baseline: float | None) -> flo
     return next((height for height, _, accuracy in tests if accuracy >= baseline), tests[-1][0] + 1)
 
 
+def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
+    accuracy = MEASURES["settled_accuracy"].compute(trial, None)
+    return None if accuracy is None or baseline is None else accuracy - baseline
+
+
+def _list_trainings(trial: TrialResult) -> list[int]:
+    """Return how many trainings each round has used or wasted."""
+    columns = (trial.get_column(name) for name in ("accepted", "rejected", "unused", "late"))
+    return [
+        accepted + sum(rejected.values()) + unused + late
+        for accepted, rejected, unused, late in zip(*columns, strict=True)
+    ]
+
+
+def _test_at_equal_work(trial: TrialResult, trainings: float | None) -> float | None:
+    """Return the accuracy of the last model that needed at most this many trainings; None if the run had fewer."""
+    totals = list(itertools.accumulate(_list_trainings(trial)))
+    if trainings is None or not totals or totals[-1] < trainings:
+        return None
+    spent = dict(zip(trial.get_column("height"), totals, strict=True))
+    accuracies = [accuracy for height, _, accuracy in trial.list_tests() if spent[height] <= trainings]
+    return accuracies[-1] if accuracies else None
+
+
+def _kilobytes_per_round(column: str) -> Compute:
+    return _per_round(lambda trial: sum(trial.get_column(column)) / 1000)
+
+
 def _count_rejected(trial: TrialResult) -> int:
     return sum(sum(counts.values()) for counts in trial.get_column("rejected"))
 
@@ -193,7 +226,10 @@ MEASURES: dict[str, Measure] = {
     "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: max(test[2] for test in tests))),
     "best_round": Measure("round of the best", "", _of_tests(lambda tests: max(tests, key=lambda test: test[2])[0])),
     "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
-    BASELINE_MEASURE: Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
+    "accuracy_gain": Measure("above the baseline", _POINTS, _compute_gain),
+    "equal_work_accuracy": Measure("test accuracy after as many trainings as the baseline", "%", _test_at_equal_work),
+    "trainings": Measure("trainings in all", "", lambda trial, _: sum(_list_trainings(trial))),
+    "rounds_to_baseline": Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
     "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
     "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
     "virtual_s": Measure("virtual time in all", "s", lambda trial, _: float(trial.record["virtual_ms"]) / 1000),
@@ -212,9 +248,9 @@ MEASURES: dict[str, Measure] = {
             lambda trial: _count_rejected(trial) + sum(trial.get_column("accepted")),
         ),
     ),
-    "payload_bytes": Measure("payload a round", "B", _per_round(lambda trial: sum(trial.get_column("payload_bytes")))),
+    "payload_kb": Measure("payload a round", "kB", _kilobytes_per_round("payload_bytes")),
     "bits_per_parameter": Measure("bits a parameter, round and trainer", "", _of_record("bits_per_parameter")),
-    "log_bytes": Measure("log a round", "B", _per_round(lambda trial: sum(trial.get_column("log_bytes")))),
+    "log_kb": Measure("log a round", "kB", _kilobytes_per_round("log_bytes")),
     "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
     "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
     "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("mean_weight", bool, sum)),

@@ -1,4 +1,4 @@
-"""Write an experiment's report: question, claims with verdicts, tables, charts, and how to repeat it."""
+"""Write an experiment's report: the answer, tables, charts, claims with verdicts, and how to repeat it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from flobc.research.experiments.statistics import (
     build_trust_curves,
 )
 from flobc.research.experiments.trials import Failure, list_combinations
-from flobc.text.formatting import build_csv, build_table
+from flobc.text.formatting import build_csv, build_table, show_count
 from flobc.version import __version__
 
 _ACCURACY = "test accuracy (%)"
@@ -155,7 +155,13 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
 
 
 REPORT = "report"
-_WORDS = {True: "met", False: "NOT met", None: "open"}
+_DOUBTS = {
+    "met": "",
+    "not met": "**This run refutes:** ",
+    "tie": "**Too close to tell:** ",
+    "open": "**Not shown yet:** ",
+}
+"""What precedes a sentence of the answer."""
 _MAX_FAILURES = 20
 
 
@@ -243,15 +249,7 @@ def _describe(
         "experiment": name,
         "version": __version__,
         "title": experiment.title,
-        "claims": [
-            {
-                "claim": verdict.claim.claim,
-                "met": verdict.met,
-                "found": verdict.explanation,
-                "source": verdict.claim.source,
-            }
-            for verdict in verdicts
-        ],
+        "claims": [verdict.describe() for verdict in verdicts],
         "points": rows,
     }
 
@@ -272,15 +270,19 @@ def _build_markdown(
     pictures: Sequence[tuple[str, str, str]],
     summary: ExperimentSummary,
 ) -> str:
-    lines = [f"# {experiment.title}", "", experiment.question, ""]
+    lines = [f"# {experiment.title}", ""]
     if summary.missing:
         lines += [f"**Incomplete: {summary.missing} of {summary.trials} trials are missing.**", ""]
-    lines += _build_claims(summary.verdicts)
+    images = [(owner, f"![{title}]({file}.png)") for owner, title, file in pictures]
+    if answer := summary.verdicts[: len(experiment.answer)]:
+        lines += [*(f"- {_DOUBTS[verdict.outcome]}{verdict.claim.claim}" for verdict in answer), ""]
+        lines += [images.pop(0)[1], ""] if images else []
+    lines += ["## The question", "", experiment.question, "", *_build_claims(summary.verdicts)]
     for part in all_results:
         lines += [f"## {part.part.title or part.part.name}", "", *_build_part(part), ""]
-        for owner, title, file in pictures:
+        for owner, image in images:
             if owner == part.part.name:
-                lines += [f"![{title}]({file}.png)", ""]
+                lines += [image, ""]
     if experiment.notes:
         lines += ["## What to keep in mind", "", *(f"- {note}" for note in experiment.notes), ""]
     lines += _build_failures(summary.failures)
@@ -296,8 +298,9 @@ def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
         claim = verdict.claim
         said = f"{claim.claim}" + (f" Published: {claim.published}." if claim.published else "")
         here = verdict.explanation + (f". {claim.differs}" if claim.differs else "")
-        rows.append((said, claim.source, here, f"**{_WORDS[verdict.met]}**"))
-    return ["## What was claimed, and what is found here", "", *build_table(("claim", "source", "here", ""), rows), ""]
+        rows.append((said, claim.source, here, f"**{verdict.outcome}**"))
+    legend = "In a tie, the confidence interval allows both answers."
+    return ["## Claims and measurements", "", *build_table(("claim", "source", "here", ""), rows), "", legend, ""]
 
 
 def _build_part(part_results: PartResults) -> list[str]:
@@ -314,7 +317,9 @@ def _build_part(part_results: PartResults) -> list[str]:
     lines = build_table([*titles, "worst attack tried"] if is_searched else titles, rows)
     if part_results.part.baseline:
         named = ", ".join(part_results.part.baseline.values())
-        lines += ["", f"The baseline is {named}. A run that never reaches it counts with its last round plus 1."]
+        lines += ["", f"The baseline is {named}, with the same seed."]
+    if "rounds_to_baseline" in part_results.part.measures:
+        lines += ["A run that never reaches it counts with its last round plus 1."]
     if part_results.part.target is not None:
         lines += ["", f"The target is a test accuracy of {part_results.part.target:g} %."]
     stopped = [
@@ -337,7 +342,10 @@ def _build_deviations(part_results: PartResults) -> list[str]:
         if any(by_seed.values()):
             seed, sentences = max(by_seed.items(), key=lambda item: len(item[1]))
             lines.append(f"- {'/'.join(points)}, seed {seed}: {' '.join(sentences)}")
-    return ["", "What the settings do not show:", "", *lines] if lines else []
+    if not lines:
+        return []
+    summary = f"<summary>What the settings do not show, in {show_count(len(lines), 'row')}</summary>"
+    return ["", '<details markdown="1">', summary, "", *lines, "", "</details>"]
 
 
 def _show(part_results: PartResults, points: Points, measure: str, seeds: int) -> str:

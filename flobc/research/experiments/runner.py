@@ -147,8 +147,9 @@ def report(
     }
     all_results = group_by_part(experiment_file.experiment, results)
     parts = {part.part.name: part for part in all_results}
+    claims = (*experiment_file.experiment.answer, *experiment_file.experiment.paper)
     summary = ExperimentSummary(
-        verdicts=[check_claim(claim, parts[claim.part]) for claim in experiment_file.experiment.paper],
+        verdicts=[check_claim(claim, parts[claim.part]) for claim in claims],
         command=options.command or build_command(SOURCE, options.overrides, options.only),
         seeds=describe_seeds(experiment_file, options.overrides),
         machines=store.describe_machines(seconds),

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import bisect
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Literal
 
-from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean
+from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean, get_interval, show_digits
 from flobc.research.experiments.definition import Claim, Experiment, Part
-from flobc.research.experiments.measures import BASELINE_MEASURE, MEASURES, TrialResult
-from flobc.text.formatting import show_count
+from flobc.research.experiments.measures import BASELINE_MEASURES, MEASURES, TrialResult
 
 Points = tuple[str, ...]
 """One point of each axis, in the order of the axes."""
@@ -34,9 +34,9 @@ class PartResults:
         """Return a measure's value at ``points`` by seed. Seeds whose trial lacks the measure are left out."""
         results = self.get_seeds(points)
         targets: Mapping[int, float | None] = dict.fromkeys(results, self.part.target)
-        if measure == BASELINE_MEASURE:
+        if measure in BASELINE_MEASURES:
             own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
-            targets = self.get_values(self.select_points(own | self.part.baseline), "final_accuracy")
+            targets = self.get_values(self.select_points(own | self.part.baseline), BASELINE_MEASURES[measure])
         values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
 
@@ -142,13 +142,24 @@ def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
     return curves
 
 
+Outcome = Literal["met", "not met", "tie", "open"]
+"""``tie``: the confidence interval allows both answers. ``open``: trials are missing, or one seed gives no interval."""
+_PRECEDENCE: tuple[Outcome, ...] = ("not met", "open", "tie", "met")
+"""A claim about several points has the first of these outcomes that any of them has."""
+
+
 @dataclass(frozen=True)
 class Verdict:
-    """A claim and the result of its check; ``met`` is None if too few trials were measured to decide."""
+    """A claim and the result of its check."""
 
     claim: Claim
-    met: bool | None
+    outcome: Outcome
     explanation: str
+
+    def describe(self) -> dict[str, str]:
+        """Return the verdict as JSON data."""
+        claim = self.claim
+        return {"claim": claim.claim, "outcome": self.outcome, "found": self.explanation, "source": claim.source}
 
 
 def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
@@ -157,54 +168,66 @@ def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
     known = {name: estimate for name, estimate in estimates.items() if estimate is not None}
     wanted = claim.highest if claim.highest is not None else claim.lowest
     if not known or (wanted is not None and wanted not in known):
-        return Verdict(claim, None, "not measured yet")
-    missing = len(estimates) - len(known)
-    if wanted is not None:
-        return _check_best(claim, part_results, wanted, known, missing)
-    return _check_bound(claim, known, missing)
+        return Verdict(claim, "open", "not measured yet")
+    if wanted is None:
+        outcomes, explanation = _check_bound(claim, known)
+    else:
+        outcomes, explanation = _check_best(claim, part_results, wanted, known)
+    if "open" in outcomes:
+        explanation += "; one seed gives no interval"
+    if missing := len(estimates) - len(known):
+        outcomes.append("open")
+        explanation += f"; {missing} of {len(estimates)} points have no value"
+    return Verdict(claim, min(outcomes, key=_PRECEDENCE.index, default="open"), explanation)
 
 
-def _check_bound(claim: Claim, known: dict[str, Estimate], missing: int) -> Verdict:
+def _judge(estimate: Estimate | None, holds: Callable[[float], bool]) -> Outcome:
+    """Return whether a condition holds at both ends of the interval, at neither, or at one."""
+    interval = None if estimate is None else get_interval(estimate)
+    if interval is None:
+        return "open"
+    if all(map(holds, interval)):
+        return "met"
+    return "tie" if any(map(holds, interval)) else "not met"
+
+
+def _check_bound(claim: Claim, known: dict[str, Estimate]) -> tuple[list[Outcome], str]:
     is_upper = claim.at_most is not None
     bound = claim.at_most if claim.at_most is not None else claim.at_least or 0.0
-    name, worst = (max if is_upper else min)(known.items(), key=lambda item: item[1].mean)
-    met = worst.mean <= bound if is_upper else worst.mean >= bound
+    outcomes = {
+        name: _judge(estimate, lambda value: value <= bound if is_upper else value >= bound)
+        for name, estimate in known.items()
+    }
+    worst = (max if is_upper else min)(known, key=lambda name: known[name].mean)
     unit = _get_unit(claim)
-    explanation = f"{worst}{unit}{f' at {name}, the worst of {len(known)}' if name else ''}; "
-    explanation += f"wanted at {'most' if is_upper else 'least'} {bound:g}{unit}"
-    broken = [
-        f"{points} ({estimate})"
-        for points, estimate in known.items()
-        if points and not (estimate.mean <= bound if is_upper else estimate.mean >= bound)
-    ]
-    if len(broken) > 1:
-        explanation += f"; missed at {', '.join(broken)}"
-    edge = worst.high if is_upper else worst.low
-    if met and edge is not None:
-        whole = edge <= bound if is_upper else edge >= bound
-        explanation += ", by the whole interval" if whole else ", by the mean, not by the whole interval"
-    if missing:
-        explanation += f"; {missing} of {missing + len(known)} points are not measured"
-        return Verdict(claim, None if met else False, explanation)
-    return Verdict(claim, met, explanation)
+    explanation = f"{known[worst]}{unit}{f' at {worst}, the worst of {len(known)}' if worst else ''}; "
+    explanation += f"claimed at {'most' if is_upper else 'least'} {bound:g}{unit}"
+    for outcome in ("not met", "tie"):
+        names = [name for name in known if outcomes[name] == outcome]
+        if set(names) - {worst}:
+            explanation += f"; {outcome} at {', '.join(names)}"
+    return list(outcomes.values()), explanation
 
 
 def _check_best(
-    claim: Claim, part_results: PartResults, wanted: str, known: dict[str, Estimate], missing: int
-) -> Verdict:
-    best = (max if claim.highest is not None else min)(known, key=lambda name: known[name].mean)
-    unit = MEASURES[claim.measure].unit
-    explanation = f"{best} with {known[best]} {unit}"
-    if best != wanted:
-        compared = (part_results.select_points({**claim.of, str(claim.over): name}) for name in (best, wanted))
-        gap = _subtract(*(part_results.get_values(points, claim.measure) for points in compared))
-        is_clear = gap is not None and gap.low is not None and gap.high is not None and not gap.low <= 0 <= gap.high
-        explanation += (
-            f"; {wanted} has {known[wanted]} {unit}, {f'{gap} {unit} apart' if is_clear else 'no clear difference'}"
-        )
-    if missing:
-        explanation += f"; {show_count(missing, 'point')} not measured"
-    return Verdict(claim, best == wanted, explanation)
+    claim: Claim, part_results: PartResults, wanted: str, known: dict[str, Estimate]
+) -> tuple[list[Outcome], str]:
+    """Compare the point ``wanted`` with each other one, seed by seed."""
+    sign = 1 if claim.highest is not None else -1
+    values = {
+        name: part_results.get_values(part_results.select_points({**claim.of, str(claim.over): name}), claim.measure)
+        for name in known
+    }
+    outcomes: dict[str, Outcome] = {}
+    for name in (name for name in known if name != wanted):
+        gap = _subtract(values[wanted], values[name])
+        outcomes[name] = "tie" if gap == Estimate(0, 0, 0) else _judge(gap, lambda value: sign * value > 0)
+    unit = _get_unit(claim)
+    explanation = f"{wanted} has {known[wanted]}{unit}"
+    for outcome, verb in (("not met", "is behind"), ("tie", "ties with"), ("met", "is ahead of")):
+        if names := [f"{name} ({show_digits(known[name].mean)})" for name in outcomes if outcomes[name] == outcome]:
+            explanation += f"; it {verb} {', '.join(names)}"
+    return list(outcomes.values()), explanation
 
 
 def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:

@@ -191,7 +191,7 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         **({} if leakage is None else {"leakage": leakage}),  # results of trials without it stay valid
         **({"code": [digest.hex() for digest in code]} if any(code) else {}),
     }
-    return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:32]
+    return hashlib.sha256(json.dumps(data, sort_keys=True, default=bytes.hex).encode()).hexdigest()[:32]
 
 
 SOURCE = "experiment.yaml"

@@ -1,9 +1,14 @@
 """What is made of trials' records: measures, means, curves, and verdicts on what was claimed."""
 
+import re
+from pathlib import Path
+
 import pytest
 
+from flobc.report.confidence_intervals import Estimate
 from flobc.research.experiments.definition import read_experiment
 from flobc.research.experiments.measures import MEASURES, TrialResult
+from flobc.research.experiments.report import ExperimentSummary, write_report
 from flobc.research.experiments.statistics import Verdict, build_round_curve, build_time_curve, check_claim
 from tests.support.experiments import TINY, make_part_results, make_result
 
@@ -27,7 +32,8 @@ def compute(measure: str, result: TrialResult, target: float | None = 50) -> flo
         ("rounds_per_minute", 60),
         ("accepted", 3),
         ("rejected_share", 25),
-        ("payload_bytes", 100),
+        ("payload_kb", 0.1),
+        ("trainings", 42),
         ("attackers_trust", 10),
         ("attackers_weight", 0),
         ("highest_trust", 60),
@@ -50,7 +56,7 @@ def test_a_chain_without_blocks_has_few_measures() -> None:
     stopped = make_result([], status="stopped")
     actual = {name for name in MEASURES if compute(name, stopped) is not None}
     assert "stopped" in actual
-    assert not actual & {"final_accuracy", "best_round", "payload_bytes", "rounds_per_minute"}
+    assert not actual & {"final_accuracy", "best_round", "payload_kb", "rounds_per_minute"}
 
 
 def test_a_curve_over_rounds_goes_as_far_as_every_seed() -> None:
@@ -83,49 +89,86 @@ LESS = "of: {trust: none}, less: {trust: flobc_plus}"
 def test_a_difference_is_taken_seed_by_seed() -> None:
     """Seeds scatter by 20 points, their differences by none: the whole interval keeps the bound."""
     verdict = judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [59.5, 79.5]})
-    assert verdict.met is True
-    assert "by the whole interval" in verdict.explanation
+    assert verdict.outcome == "met"
     assert verdict.explanation.startswith("0.5 ± ")
 
 
-def test_a_bound_that_the_mean_keeps_and_the_interval_does_not() -> None:
-    verdict = judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [60, 79]})
-    assert verdict.met is True
-    assert "by the mean, not by the whole interval" in verdict.explanation
+@pytest.mark.parametrize("second", [79, 77])
+def test_a_bound_within_the_interval_is_a_tie_on_either_side_of_the_mean(second: float) -> None:
+    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [60, second]}).outcome == "tie"
+
+
+def test_one_seed_decides_nothing() -> None:
+    verdict = judge_text("over: trust, highest: none", {"none": [90], "flobc_plus": [10]})
+    assert (verdict.outcome, verdict.explanation) == ("open", "none has 90 %; one seed gives no interval")
 
 
 def test_a_bound_that_is_missed() -> None:
-    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [58, 78]}).met is False
+    assert judge_text(f"{LESS}, at_most: 1", {"none": [60, 80], "flobc_plus": [58, 78]}).outcome == "not met"
 
 
 def test_the_worst_point_of_an_axis_decides() -> None:
     values = {"none": [80, 80], "flobc_plus": [40, 40]}
     verdict = judge_text("over: trust, at_least: 50", values)
-    assert verdict.met is False
+    assert verdict.outcome == "not met"
     assert "at flobc_plus, the worst of 2" in verdict.explanation
 
 
 def test_a_point_that_was_not_measured_leaves_a_claim_open() -> None:
     verdict = judge_text("over: trust, at_least: 50", {"none": [80, 80]})
-    assert verdict.met is None
-    assert "1 of 2 points are not measured" in verdict.explanation
+    assert verdict.outcome == "open"
+    assert "1 of 2 points have no value" in verdict.explanation
 
 
 def test_what_was_missed_anywhere_is_missed_though_not_all_is_measured() -> None:
-    assert judge_text("over: trust, at_least: 50", {"none": [40]}).met is False
+    assert judge_text("over: trust, at_least: 50", {"none": [40, 41]}).outcome == "not met"
 
 
 def test_nothing_measured_leaves_a_claim_open() -> None:
-    assert judge_text("over: trust, at_least: 50", {}).met is None
+    assert judge_text("over: trust, at_least: 50", {}).outcome == "open"
 
 
 def test_the_best_point_of_an_axis() -> None:
     values = {"none": [80.0, 82.0], "flobc_plus": [60.0, 61.0]}
-    assert judge_text("over: trust, highest: none", values).met is True
-    assert judge_text("over: trust, lowest: none", values).met is False
+    assert judge_text("over: trust, highest: none", values).outcome == "met"
+    assert judge_text("over: trust, lowest: none", values).outcome == "not met"
 
 
-def test_another_best_point_that_is_not_clearly_better() -> None:
-    verdict = judge_text("over: trust, highest: flobc_plus", {"none": [70, 81], "flobc_plus": [72, 78]})
-    assert verdict.met is False
-    assert "no clear difference" in verdict.explanation
+@pytest.mark.parametrize("wanted", ["none", "flobc_plus"])
+@pytest.mark.parametrize("others", [[72, 78], [70, 81]])
+def test_no_point_wins_by_chance_or_by_its_place(wanted: str, others: list[float]) -> None:
+    verdict = judge_text(f"over: trust, highest: {wanted}", {"none": [70, 81], "flobc_plus": others})
+    assert verdict.outcome == "tie"
+    assert "it ties with" in verdict.explanation
+
+
+def test_a_trial_is_compared_with_the_baseline_of_its_seed_at_the_end_and_at_equal_work() -> None:
+    results = {
+        (("none",), 1): make_result([0.1, 0.3]),
+        (("flobc_plus",), 1): make_result([0.2, 0.4, 0.9]),
+        (("none",), 2): make_result([0.6, 0.8]),
+        (("flobc_plus",), 2): make_result([0.6]),
+    }
+    part = make_part_results(TINY.replace("target: 50", "target: 50\n    baseline: {trust: none}"), results)
+    assert part.get_values(("flobc_plus",), "accuracy_gain") == pytest.approx({1: 30, 2: -10})
+    assert part.get_values(("flobc_plus",), "equal_work_accuracy") == pytest.approx({1: 40})
+
+
+@pytest.mark.parametrize(
+    ("value", "text"), [(204_321, "204,000"), (2.04e-5, "0.0000204"), (-1e-15, "0"), (97.04, "97")]
+)
+def test_numbers_have_no_exponent(value: float, text: str) -> None:
+    assert str(Estimate(value, None, None)) == text
+
+
+@pytest.mark.parametrize(("accuracy", "doubt"), [(0.8, ""), (0.2, "**This run refutes:** ")])
+def test_a_report_opens_with_an_answer_that_the_results_can_refute(tmp_path: Path, accuracy: float, doubt: str) -> None:
+    text = re.sub(r".*kind: (curves|trust).*\n", "", TINY.replace("paper:", "answer:"))
+    results = {((name,), seed): make_result([accuracy]) for name in ("none", "flobc_plus") for seed in (1, 2)}
+    experiment = read_experiment("made.yaml", text).experiment
+    part = make_part_results(text, results)
+    summary = ExperimentSummary([check_claim(experiment.answer[0], part)], "", "", (), 4, 0, (), 0.0)
+    write_report(tmp_path, "made", experiment, [part], summary)
+    page = (tmp_path / "report.md").read_text()
+    assert page.startswith(f"# Tiny\n\n- {doubt}It learns.\n\n![Accuracy](one-1.png)\n")
+    assert page.count("one-1.png") == 1

@@ -12,6 +12,7 @@ from flobc.research.experiments.trials import Overrides, Trial, has_trial, list_
 from flobc.research.simulation.scenario_loader import read_simulation
 from tests.support.experiments import TINY
 from tests.support.selection import slow_except
+from tools.generated import ROOT
 
 TWO_AXES = """
 title: Two
@@ -95,7 +96,7 @@ def test_a_default_written_out_is_the_same_trial() -> None:
     assert written == [trial.digest for trial in list_all(TINY)]
 
 
-@pytest.mark.parametrize("name", slow_except(sorted(list_experiments()), "leakage", "paper-defaults", "sync"))
+@pytest.mark.parametrize("name", slow_except(sorted(list_experiments()), "leakage", "ratio", "sync"))
 def test_shipped_experiment(name: str) -> None:
     """Each of its simulations can be, and every part has seeds, measures and charts."""
     experiment_file = load_experiment(name)
@@ -105,6 +106,20 @@ def test_shipped_experiment(name: str) -> None:
     assert all(part.measures and part.charts for part in experiment.parts)
     quick = list_trials(f"{name}.yaml", experiment, Overrides(quick=True))
     assert len(quick) == len(trials)
+
+
+@pytest.mark.parametrize(
+    "path", sorted(ROOT.glob("docs/research/reports/*/report.md")), ids=lambda path: path.parent.name
+)
+def test_a_stored_report_opens_with_its_experiment_s_answer_and_refutes_none_of_it(path: Path) -> None:
+    experiment = load_experiment(path.parent.name).experiment
+    answer = "".join(f"- {claim.claim}\n" for claim in experiment.answer)
+    assert path.read_text().replace("**Too close to tell:** ", "").startswith(f"# {experiment.title}\n\n{answer}\n![")
+
+
+def test_params_that_contain_keys_tell_trials_apart() -> None:
+    text = TINY.replace("key: run.trust, values: [none, flobc_plus]", "key: run.known_to_differ, values: [0, 1]")
+    assert len({trial.digest for trial in list_all(text)}) == 4
 
 
 def test_a_data_set_that_is_not_here_is_told_before_anything_is_done(tmp_path: Path) -> None:
