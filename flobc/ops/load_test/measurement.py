@@ -36,7 +36,8 @@ from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.params import ChainParams, SyncParams
+from flobc.protocol.params import ChainParams
+from flobc.protocol.sync_schemes import SyncParams
 from flobc.runtime.settings import find_tls
 from flobc.text.formatting import show_count
 
