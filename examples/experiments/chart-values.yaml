@@ -1,4 +1,4 @@
-# Tests the advice of docs/operate/choose-values.md. Copy a part to test your own choice.
+# Tests the advice of `flobc docs choose-values`. Copy a part to test your own choice.
 title: Values for three situations
 question: >
   For three situations, the ratio, the trust policy and the synchronisation were chosen by the page "Choose values" alone,
