@@ -228,7 +228,7 @@ MEASURES: dict[str, Measure] = {
     "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
     "accuracy_gain": Measure("above the baseline", _POINTS, _compute_gain),
     "equal_work_accuracy": Measure("test accuracy after as many trainings as the baseline", "%", _test_at_equal_work),
-    "trainings": Measure("trainings in all", "", lambda trial, _: sum(_list_trainings(trial))),
+    "trainings": Measure("trainings in all", "", lambda trial, _: sum(_list_trainings(trial)) or None),
     "rounds_to_baseline": Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
     "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
     "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
