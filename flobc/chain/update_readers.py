@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flobc.chain.seeded_keys import SEEDED_SALT
+from flobc.chain.seeded_keys import SEEDED_NOISE_SALT, SEEDED_SALT
 from flobc.protocol.blocks import Reconfigurations
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams
@@ -16,6 +16,8 @@ from flobc.protocol.update_protection import get_protection
 def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) -> str:
     """Return who could read the updates of a chain at any time in its life."""
     params = genesis.params
+    if genesis.salt == SEEDED_NOISE_SALT:
+        return "simulated; keys and noise follow from a scenario's seed, so the stated epsilon protects no data"
     if get_protection(params).validators_read_updates:
         return "encrypted; each validator could read each one" if params.payloads == "encrypted" else "public"
     if genesis.salt == SEEDED_SALT:

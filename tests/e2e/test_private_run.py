@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from contextlib import closing
 
@@ -15,6 +16,7 @@ from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
 from flobc.errors import UsageError
+from flobc.model_export.export import export_folder
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
@@ -69,6 +71,18 @@ def test_nobody_can_compute_the_noise_of_a_run(caplog):
     simulated = [simulate_text(text % seed, task=None).state.head_digest.hex() for seed in (1, 1, 2)]
     assert simulated[0] == simulated[1] != simulated[2]
     assert "the stated epsilon protects no data" in caplog.text
+
+
+@pytest.mark.parametrize("is_scenario", [True, False])
+def test_the_model_of_a_scenario_says_that_its_noise_is_known(tmp_path, capsys, is_scenario):
+    """PRIV-14: whoever receives the folder has not seen the run's warning."""
+    options = OPTIONS | {"rounds": 1}
+    result = simulate_text(json.dumps({"run": options}), task=None) if is_scenario else run(**options)
+    export_folder(result.open_chain(), tmp_path / "model")
+    capsys.readouterr()
+    assert main(["verify", str(tmp_path / "model")]) == 0
+    for text in (capsys.readouterr().out, (tmp_path / "model" / "README.md").read_text()):
+        assert ("epsilon protects no data" in " ".join(text.split())) == is_scenario
 
 
 @pytest.mark.slow

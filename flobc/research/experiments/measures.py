@@ -27,8 +27,6 @@ from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.run_sites import list_sites
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.messages import Seal, decode_record
-from flobc.protocol.quorum import get_quorum
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.report.traffic import compute_traffic
 from flobc.research.attacks.poisoning import Backdoor
@@ -267,7 +265,6 @@ MEASURES: dict[str, Measure] = {
     "warned": Measure("runs that end with a notice", "%", _of_record("warned", _PERCENT)),
     "mistake_found": Measure("runs in which the mistaken site stands out", "%", _of_record("mistake_found", _PERCENT)),
     "healthy_named": Measure("runs in which a healthy site stands out", "%", _of_record("healthy_named", _PERCENT)),
-    "forks": Measure("heights with two certificates", "", _of_record("forks")),
     "evidence": Measure("keys convicted", "", _of_record("evidence")),
     "found": Measure("private data found", "%", _of_leakage("found")),
     "guessed": Measure("found by guessing", "%", _of_leakage("guessed")),
@@ -345,7 +342,6 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
         "reason": stopped,
         "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, result.test_set),
         "worst_site": find_worst_site(simulation, result.site_nodes, accuracies),
-        "forks": count_forks(result.stores),
         "evidence": len(result.state.core.convicted),
         **measure_notices(result.state, result.stores, result.site_nodes, task, attackers),
     }
@@ -413,24 +409,6 @@ def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, tes
     if attack is None:
         return None
     return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
-
-
-def count_forks(stores: Stores) -> int:
-    """Return the number of heights at which two headers have a quorum of seals in the log."""
-    sealers: dict[tuple[int, bytes], set[bytes]] = defaultdict(set)
-    for data in stores.log.read():
-        record = decode_record(data)
-        if isinstance(record, Seal):
-            sealers[record.height, record.header].add(record.validator)
-    validators = {
-        height: block.header.validators for height, _ in sealers if (block := stores.blocks.get(height)) is not None
-    }
-    certified = [
-        height
-        for (height, _), keys in sealers.items()
-        if height in validators and len(keys.intersection(validators[height])) >= get_quorum(len(validators[height]))
-    ]
-    return len(certified) - len(set(certified))
 
 
 def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_text
+from flobc.chain.seeded_keys import SEEDED_NOISE_SALT
 from flobc.config import yaml_loader
 from flobc.config.attack_notation import validate_counts
 from flobc.config.file_validation import read_model
@@ -233,4 +234,6 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
     assign_all_nodes(task)
     genesis, initial = build_genesis(settings, task, members, first, find_agreements(settings, task, trainers, shards))
+    if genesis.params.privacy.noise:
+        genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
     return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
