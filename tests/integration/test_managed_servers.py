@@ -164,7 +164,9 @@ def test_invalid_expiry_is_one_sentence(servers: ManagedServers, settings: Kafka
 
 
 def test_invalid_prefix_has_the_policy_s_reason(settings: KafkaSettings, name: str) -> None:
-    with pytest.raises(UsageError, match=r"\(Topic names must begin with team-a\); correct FLOBC_KAFKA_TOPIC_PREFIX"):
+    """A broker gives one reason for each request, so the message has those of all requests that were tried."""
+    reasons = "Topic names must begin with team-a; segment.bytes must be at least 52428800"
+    with pytest.raises(UsageError, match=rf"\({reasons}\); correct FLOBC_KAFKA_TOPIC_PREFIX"):
         ensure_topic(replace(settings, topic_prefix=""), name, 1, None)
 
 
