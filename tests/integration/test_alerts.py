@@ -104,6 +104,27 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         yield Stage(system, prometheus, moods)
 
 
+@causes("ServiceRestarting")
+def kill_a_trainer_again_and_again(stage: Stage) -> Iterator[None]:
+    """It comes first, because other causes kill services too. An orderly restart ends the alert."""
+    trainer = stage.system.get_process("trainer-0")
+
+    def start() -> None:
+        starts = len(SERVED.findall(trainer.log.read_text()))
+        stage.system.start("trainer-0")
+        stage.system.wait_until("metrics", lambda: len(SERVED.findall(trainer.log.read_text())) > starts)
+        stage.announce()
+        stage.prometheus.wait_until_read("trainer-0")
+
+    with stage.system.stepping():
+        for _ in range(6):
+            trainer.kill()
+            start()
+        yield
+        assert trainer.stop(PATIENCE_S)
+        start()
+
+
 @causes("ChainStalled")
 def freeze_three_validators(stage: Stage) -> Iterator[None]:
     with stage.system.paused("validator-4", "validator-5", "validator-6"):
@@ -332,19 +353,6 @@ def start_a_trainer_with_an_old_certificate(stage: Stage) -> Iterator[None]:
 def blind_a_validator(stage: Stage) -> Iterator[None]:
     with in_mood(stage.moods, "blind", *stage.list_pids("validator-6")):
         yield
-
-
-@causes("ServiceRestarting")
-def kill_a_trainer_again_and_again(stage: Stage) -> Iterator[None]:
-    for _ in range(6):
-        stage.system.kill("trainer-0")
-        log = stage.system.get_process("trainer-0").log
-        starts = len(SERVED.findall(log.read_text()))
-        stage.system.start("trainer-0")
-        stage.system.wait_until("metrics", lambda: len(SERVED.findall(log.read_text())) > starts)  # noqa: B023
-        stage.announce()
-        stage.prometheus.wait_until_read("trainer-0")
-    yield
 
 
 @contextmanager

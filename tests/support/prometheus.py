@@ -31,6 +31,8 @@ SHORTEST_RANGE_S = 10
 """Prometheus reads every two seconds, and a rate needs some values."""
 FEWER = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag_seconds > 1"}
 """Seconds that stand in the rules as plain numbers."""
+RESTARTS_RANGE = "[30m]"
+"""This range stays, because a busy machine cannot start a service four times in a thirtieth of it."""
 SECONDS = {"s": 1, "m": 60, "h": 3600}
 
 
@@ -55,13 +57,14 @@ def hasten(text: str) -> str:
     def shorten(seconds: float, minimum: float) -> str:
         return f"{max(minimum, seconds / HASTE):.0f}s"
 
+    def shorten_range(found: re.Match[str]) -> str:
+        if found[0] == RESTARTS_RANGE:
+            return found[0]
+        return f"[{shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_RANGE_S)}]"
+
     for given, wanted in FEWER.items():
         text = text.replace(given, wanted)
-    text = re.sub(
-        r"\[(\d+)([smh])\]",
-        lambda found: f"[{shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_RANGE_S)}]",
-        text,
-    )
+    text = re.sub(r"\[(\d+)([smh])\]", shorten_range, text)
     return re.sub(
         r"for: (\d+)([smh])", lambda found: f"for: {shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_S)}", text
     )
