@@ -120,9 +120,9 @@ def kill_a_trainer_again_and_again(stage: Stage) -> Iterator[None]:
         for _ in range(6):
             trainer.kill()
             start()
-        yield
-        assert trainer.stop(PATIENCE_S)
-        start()
+    yield
+    assert trainer.stop(PATIENCE_S)
+    start()
 
 
 @causes("ChainStalled")
