@@ -21,7 +21,8 @@ ROUNDS = 10
 LEDGERS = 2
 MEMBERS = ("--trainers", "6", "--validators", "4", "--round-timeout", "5s")
 SHOWN_DIGITS = 16
-LONG_S = 400.0
+ROUND_S = 120.0
+"""On two busy cores, a round of Fashion-MNIST has taken 45 s."""
 
 
 @pytest.mark.parametrize(
@@ -44,7 +45,7 @@ def test_ten_rounds_of_fashion_mnist_end_with_one_head(scheme: str, tmp_path: Pa
 
 def run_rounds(place: Path, options: Sequence[str], kafka_address: str) -> None:
     with whole_system(place / "chain", options, LEDGERS, kafka=kafka_address) as system:
-        system.wait_for_height(ROUNDS, LONG_S)
+        system.wait_for_height(ROUNDS, ROUNDS * ROUND_S)
         export = place / "chain.zip"
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
