@@ -22,7 +22,7 @@ LEDGERS = 2
 MEMBERS = ("--trainers", "6", "--validators", "4", "--round-timeout", "5s")
 SHOWN_DIGITS = 16
 ROUND_S = 120.0
-"""On two busy cores, a round of Fashion-MNIST has taken 45 s."""
+"""On two busy cores, ten rounds of Fashion-MNIST have taken more than 400 s."""
 
 
 @pytest.mark.parametrize(
