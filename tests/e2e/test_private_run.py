@@ -77,11 +77,16 @@ def test_nobody_can_compute_the_noise_of_a_run(caplog):
 def test_the_model_of_a_scenario_says_that_its_noise_is_known(tmp_path, capsys, is_scenario):
     """PRIV-14: whoever receives the folder has not seen the run's warning."""
     options = OPTIONS | {"rounds": 1}
-    result = simulate_text(json.dumps({"run": options}), task=None) if is_scenario else run(**options)
+    if is_scenario:
+        result = simulate_text(json.dumps({"run": options}), task=None, directory=tmp_path / "run")
+    else:
+        result = run(**options, directory=tmp_path / "run")
     export_folder(result.open_chain(), tmp_path / "model")
     capsys.readouterr()
+    assert main(["status", str(tmp_path / "run")]) == 0
+    warnings = capsys.readouterr().err
     assert main(["verify", str(tmp_path / "model")]) == 0
-    for text in (capsys.readouterr().out, (tmp_path / "model" / "README.md").read_text()):
+    for text in (warnings, capsys.readouterr().out, (tmp_path / "model" / "README.md").read_text()):
         assert ("epsilon protects no data" in " ".join(text.split())) == is_scenario
 
 

@@ -19,7 +19,9 @@ from flobc.chain.local_system_directory import is_system_directory, list_process
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import is_run_directory, load_settings
+from flobc.chain.seeded_keys import SEEDED_NOISE_SALT
 from flobc.chain.summary import read_header_metrics
+from flobc.chain.update_readers import describe_readers
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.model_report import print_site_measurements
@@ -59,6 +61,8 @@ def status(location: ChainLocation, console: Console) -> None:
     data = describe_chain(reader, path, attendance, annotations.rounds) | {"path": location.describe(reader)}
     records = {} if path is None else find_records(path)
     spent = read_spending(reader)
+    if reader.genesis.salt == SEEDED_NOISE_SALT:  # PRIV-14
+        console.warn(f"This chain is {describe_readers(reader.genesis)}.")
     traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
     facts = dict(list_study_facts(reader, annotations))
     shown = [*show_members(annotations), *facts.items(), *describe_fields(data), ("traffic", traffic)]
