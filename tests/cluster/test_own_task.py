@@ -293,10 +293,13 @@ def test_a_script_trains_under_torchrun_from_its_image(project: Project, tmp_pat
     counts = (
         "trainers.replicas=2,validators.replicas=1,data.shards=2,genesis.founders=2,explorer.enabled=false,rounds=3"
     )
-    ranks = "trainers.launcher=torchrun --standalone --nproc-per-node 2,trainers.resources.limits.memory=3Gi"
+    launcher = "torchrun --standalone --nproc-per-node 2 --log-dir /tmp/ranks"
+    ranks = f"trainers.launcher={launcher},trainers.resources.limits.memory=3Gi"
     script.release.install(tmp_path, script.read_values(), "--set", counts, "--set", ranks)
     script.release.wait_until("block 3", lambda: script.release.read_height() >= 3)
     assert len(script.release.list_trainers(3)) == 2
     assert script.release.verify()["height"] == 3
     pod = next(pod for pod in script.release.list_objects("pods") if pod["spec"]["containers"][0]["name"] == "trainer")
-    assert script.run_in(pod, "sh", "-c", "grep -lz '^RANK=1$' /proc/[0-9]*/environ || true").strip()
+    # The ranks end with the last round, but torchrun leaves a folder for each.
+    folders = script.run_in(pod, "sh", "-c", "ls -d /tmp/ranks/*/attempt_0/*/").split()
+    assert {Path(folder).name for folder in folders} == {"0", "1"}
