@@ -85,7 +85,7 @@ def test_the_release_trains_and_changes_its_ratio(release: Release) -> None:
 def test_a_pod_has_the_assigned_user_and_listens_on_both_address_families(release: Release, role: str) -> None:
     release.wait_until(f"a ready {role}", lambda: bool(release.list_ready(role)))
     run = ("exec", next(iter(release.list_ready(role))), "--container", role, "--")
-    assert int(release.kubectl(*run, "id", "-u")) == USER
+    assert int(release.kubectl(*run, "bash", "-c", "echo $EUID")) == USER
     for host in ("127.0.0.1", "::1"):
         for port in PORTS[role]:
             release.kubectl(*run, "bash", "-c", f"exec 3<>/dev/tcp/{host}/{port}")
