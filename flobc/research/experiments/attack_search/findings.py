@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +17,8 @@ from flobc.text.formatting import build_table, show_count
 
 REPORT = "report.md"
 WORST = "worst.yaml"
+_LEGEND_CHARACTERS = 50
+"""A family's name includes its fixed options, or a file's path. Much longer lines are wider than the chart."""
 
 
 @dataclass(frozen=True)
@@ -193,7 +196,12 @@ def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) 
 def _draw_trials(directory: Path, trials: Sequence[Comparison]) -> None:
     groups = {name: [each for each in trials if each.group == name] for name in sorted({each.group for each in trials})}
     lines = tuple(
-        Line(name, [each.number for each in group], [each.damage for each in group], is_joined=False)
+        Line(
+            textwrap.fill(name.replace(",", ", "), _LEGEND_CHARACTERS),
+            [each.number for each in group],
+            [each.damage for each in group],
+            is_joined=False,
+        )
         for name, group in groups.items()
     )
     labels = AxisLabels("The damage in each trial", "trial", f"lost ({trials[0].metric.unit})", whole_x=True)

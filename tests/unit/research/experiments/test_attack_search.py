@@ -202,3 +202,11 @@ def test_invalid_request_writes_nothing(changes: dict, said: str, tmp_path: Path
 def test_invalid_directory_with_other_files(plugin: Path) -> None:
     with pytest.raises(UsageError, match="holds no search"):
         search_attacks(task=task, out=plugin.parent, **CHAIN)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error:constrained_layout not applied")
+def test_a_family_with_many_fixed_options_fits_into_the_picture(tmp_path: Path) -> None:
+    family = "adaptive:direction=reverse,harm=15,cover=0.278,own=false,cancel=0,hide=0,wait=0,on=1,off=0,stagger=false"
+    search_attacks(task=task, out=tmp_path, families=f"{family},claim=1,weight=0.25", trials=1, **CHAIN)
+    assert "weight=0.25" in (tmp_path / "trials.svg").read_text()
