@@ -83,10 +83,11 @@ def test_the_model_of_a_scenario_says_that_its_noise_is_known(tmp_path, capsys, 
         result = run(**options, directory=tmp_path / "run")
     export_folder(result.open_chain(), tmp_path / "model")
     capsys.readouterr()
-    assert main(["status", str(tmp_path / "run")]) == 0
-    warnings = capsys.readouterr().err
-    assert main(["verify", str(tmp_path / "model")]) == 0
-    for text in (warnings, capsys.readouterr().out, (tmp_path / "model" / "README.md").read_text()):
+    texts = [(tmp_path / "model" / "README.md").read_text()]
+    for command, folder, *flags in (("status", "run"), ("status", "run", "--json"), ("verify", "model")):
+        assert main([command, str(tmp_path / folder), *flags]) == 0
+        texts.append(capsys.readouterr().out)
+    for text in texts:
         assert ("epsilon protects no data" in " ".join(text.split())) == is_scenario
 
 

@@ -19,7 +19,6 @@ from flobc.chain.local_system_directory import is_system_directory, list_process
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.privacy_spent import describe_spending, read_spending
 from flobc.chain.run_directory import is_run_directory, load_settings
-from flobc.chain.seeded_keys import SEEDED_NOISE_SALT
 from flobc.chain.summary import read_header_metrics
 from flobc.chain.update_readers import describe_readers
 from flobc.cli.chain_location import ChainLocation, chain_argument
@@ -61,12 +60,12 @@ def status(location: ChainLocation, console: Console) -> None:
     data = describe_chain(reader, path, attendance, annotations.rounds) | {"path": location.describe(reader)}
     records = {} if path is None else find_records(path)
     spent = read_spending(reader)
-    if reader.genesis.salt == SEEDED_NOISE_SALT:  # PRIV-14
-        console.warn(f"This chain is {describe_readers(reader.genesis)}.")
     traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
+    readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
     facts = dict(list_study_facts(reader, annotations))
     shown = [*show_members(annotations), *facts.items(), *describe_fields(data), ("traffic", traffic)]
     shown += [(store, show_record(record)) for store, record in records.items()]
+    shown.append(("updates", readers))
     first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
     notices, table = review_blocks(reader, annotations)
@@ -74,6 +73,7 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     data["site_table"] = describe_site_table(table)
+    data["readers"] = readers
     data |= describe_members(annotations) | ({"study_facts": facts} if facts else {})
     console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
     if table is not None and not console.json:
