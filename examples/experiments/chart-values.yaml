@@ -7,6 +7,7 @@ seeds: 5
 first_seed: 201  # the page's studies have lower ones
 notes:
   - The task and the times are those of the experiment sync. All training data is divided among the trainers of each ratio.
+  - Those times were measured with joint scoring, so the times of scoring alone are assumed. It can be slower than here.
   - A choice counts as confirmed if no other row is more than 1 point better.
 simulation:
   run: {task: "fashion-mnist:small", rounds: 1000, time_limit: 2min, round_timeout: 6s, encryption: false}
@@ -72,16 +73,19 @@ parts:
 answer:
   - claim: For nine machines with a slow trainer and a failing validator, no tried value beats 5:4, penalty and ssp by a point.
     part: hospitals
-    measure: accuracy_gain
+    measure: settled_accuracy
     over: values
+    less: *chosen
     at_most: 1
   - claim: For five equal machines without faults, none beats 4:1, penalty and bsp by a point.
     part: lab
-    measure: accuracy_gain
+    measure: settled_accuracy
     over: values
+    less: *chosen
     at_most: 1
   - claim: For sixteen machines with attackers and a liar, none beats 12:4, flobc_plus with scoring alone, and bsp by a point.
     part: open
-    measure: accuracy_gain
+    measure: settled_accuracy
     over: values
+    less: *chosen
     at_most: 1

@@ -199,9 +199,8 @@ def _check_bound(claim: Claim, known: dict[str, Estimate]) -> tuple[list[Outcome
         for name, estimate in known.items()
     }
     worst = (max if is_upper else min)(known, key=lambda name: known[name].mean)
-    unit = _get_unit(claim)
-    explanation = f"{known[worst]}{unit}{f' at {worst}, the worst of {len(known)}' if worst else ''}; "
-    explanation += f"claimed at {'most' if is_upper else 'least'} {bound:g}{unit}"
+    explanation = f"{known[worst]}{_get_unit(claim)}{f' at {worst}, the worst of {len(known)}' if worst else ''}; "
+    explanation += f"claimed at {'most' if is_upper else 'least'} {bound:g}"
     for outcome in ("not met", "tie"):
         names = [name for name in known if outcomes[name] == outcome]
         if set(names) - {worst}:
