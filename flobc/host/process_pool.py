@@ -178,15 +178,20 @@ def _using_safe_path() -> Iterator[None]:
 
     A worker gets this process's ``sys.path`` only after its first imports.
     """
-    os.environ[_SAFE_PATH] = os.environ.get(_SAFE_PATH) or __name__
+    setting = os.environ.get(_SAFE_PATH)
+    # Not through ``os.environ``: a thread that copies it gets a KeyError if a variable goes meanwhile.
+    os.putenv(_SAFE_PATH, setting or __name__)
     try:
         yield
     finally:
-        _forget_safe_path()
+        if setting is None:
+            os.unsetenv(_SAFE_PATH)
+        else:
+            os.putenv(_SAFE_PATH, setting)
 
 
 def _forget_safe_path() -> None:
-    """Remove our setting, but not the user's. Programs that a task starts may need their own folder."""
+    """In a worker: remove our setting, but not the user's. Programs that a task starts may need their own folder."""
     if os.environ.get(_SAFE_PATH) == __name__:
         del os.environ[_SAFE_PATH]
 

@@ -27,6 +27,30 @@ def test_jobs_raise_the_exception_of_the_initializer() -> None:
         pool.call(os.getpid)
 
 
+class EnvironmentReader:
+    """Reads the environment when it is pickled, which happens while its worker is being started."""
+
+    seen: dict[str, str] | None = None
+
+    def __reduce__(self) -> tuple[type[str], tuple[()]]:
+        self.seen = dict(os.environ)
+        return str, ()
+
+
+@pytest.mark.parametrize("setting", [None, "", "1"])
+def test_starting_a_worker_leaves_the_environment_alone(monkeypatch: pytest.MonkeyPatch, setting: str | None) -> None:
+    """A thread that copies ``os.environ`` gets a KeyError if a variable goes meanwhile."""
+    monkeypatch.setenv("PYTHONSAFEPATH", setting or "")
+    if setting is None:
+        monkeypatch.delenv("PYTHONSAFEPATH")
+    reader = EnvironmentReader()
+    with ProcessPool(1, len, (reader,)) as pool:
+        assert pool.call(eval, "__import__('sys').flags.safe_path")
+    assert reader.seen == dict(os.environ)
+    inherited = subprocess.check_output(["sh", "-c", "echo ${PYTHONSAFEPATH-None}"], text=True)
+    assert inherited == f"{setting}\n"
+
+
 def test_a_killed_worker_is_told_in_one_sentence() -> None:
     with ProcessPool(1) as pool, pytest.raises(WorkerDied, match="exit code -9; the machine may have too little"):
         pool.call(signal.raise_signal, signal.SIGKILL)
