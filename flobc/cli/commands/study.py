@@ -90,8 +90,10 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
         return
     _print_reviews(reviews, is_whole=code)
     if is_waiting:
-        options = f"--digest {digest[:SHORT_DIGITS]} {location.describe_options()}"
-        console.say(f"Consent with: flobc study approve {name} {options}")
+        where = location.describe_options()
+        if any(view.check and view.check.error for view in views):
+            console.say(f"The check failed. Fix this before you consent, or run: flobc study decline {name} {where}")
+        console.say(f"Consent with: flobc study approve {name} --digest {digest[:SHORT_DIGITS]} {where}")
 
 
 def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:

@@ -14,10 +14,11 @@ import pytest
 from flobc.analysis.site_table import SiteRow, SiteTable
 from flobc.cli.main import main
 from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.studies.rules.checks import Check, Finding
 from flobc.studies.site.requests import Approve
 from flobc.study_proof.proposals import SCHEMA
 from tests.support.memory_sites import STANDING, memory_sites
-from tests.support.studies import CODE, GENESIS, NAMES
+from tests.support.studies import CODE, GENESIS, NAMES, PASSED
 from tests.support.waiting import wait_until
 
 EXAMPLE = (Path(__file__).parents[3] / "examples" / "numpy_task.py").read_text()
@@ -287,6 +288,20 @@ def test_a_running_study_shows_its_table_and_the_claims_that_are_far_from_a_size
     assert re.findall(r"(\w+) reports \d+ training", shown) == ["east", "west"]
     assert re.search(r"(?m)^north +1000 agreed +20.0% +25.0% +0.5000 +the model does not fit", shown)
     assert shown.count("The model does not fit the data of north") == 1
+
+
+def test_a_failed_check_is_followed_by_the_ways_out(flobc, tmp_path):
+    with memory_sites(tmp_path) as sites:
+        south = sites["south"]
+        south.runner.check = Check(findings=(Finding(topic="columns", level="error", sentence="It has no age."),))
+        sites.propose()
+        sites.settle()
+        advice = f"Fix this before you consent, or run: flobc study decline relapse --dir {south.root}"
+        assert advice in show(flobc, sites, "relapse")
+        assert "Fix this" not in flobc("study show relapse --dir west")
+        south.runner.check = PASSED
+        with sites.stepping():
+            assert "south consents to relapse" in approve(flobc, sites, "relapse")
 
 
 def test_studies_that_cannot_be_read_are_named_and_hide_nothing(flobc, tmp_path, monkeypatch):
