@@ -5,7 +5,7 @@ import hashlib
 from flobc.protocol.identity import Identity
 
 SEEDED_SALT = hashlib.sha256(b"flobc/1/sandbox").digest()
-"""The salt of a chain whose masks follow from a seed. So its exports and models cannot claim to hide the updates."""
+"""The salt of a chain whose keys follow from a seed. So its exports and models cannot claim to hide the updates."""
 SEEDED_NOISE_SALT = hashlib.sha256(b"flobc/1/sandbox/noise").digest()
 """The salt of a chain whose noise follows from a seed too. So they cannot claim differential privacy either."""
 

@@ -15,12 +15,16 @@ from flobc.protocol.update_protection import get_protection
 
 def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) -> str:
     """Return who could read the updates of a chain at any time in its life."""
-    params = genesis.params
+    params, protection = genesis.params, get_protection(genesis.params)
     if genesis.salt == SEEDED_NOISE_SALT:
         return "simulated; keys and noise follow from a scenario's seed, so the stated epsilon protects no data"
-    if get_protection(params).validators_read_updates:
-        return "encrypted; each validator could read each one" if params.payloads == "encrypted" else "public"
-    if genesis.salt == SEEDED_SALT:
+    is_seeded = genesis.salt == SEEDED_SALT
+    if not protection.is_confidential:
+        return "public"
+    if protection.validators_read_updates:
+        seeded = "but the keys follow from a run's seed, so anyone with the log can read each one"
+        return f"encrypted; {seeded if is_seeded else 'each validator could read each one'}"
+    if is_seeded:
         return "masked, and not scored; but the masks follow from a run's seed, so anyone can remove them"
     later = (item.header.next_configuration for item in reconfigurations)
     sizes = [len(genesis.validators), *(len(each.validators) for each in later if each is not None)]

@@ -48,7 +48,6 @@ from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec, validate_agre
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, set_known_to_differ, set_sizes
 from flobc.protocol.update_protection import (
-    MASKED,
     get_protection,
     validate_protection,
 )
@@ -244,8 +243,8 @@ def _warn_of_embeddings(task: Task) -> None:
 
 
 def _choose_salt(settings: ResolvedSettings, validators: Sequence[bytes]) -> bytes:
-    is_masked = get_protection(settings.params) is MASKED
-    if is_masked and derive_identity(settings.seed, "validator", 0).public_key in validators:
+    is_confidential = get_protection(settings.params).is_confidential
+    if is_confidential and derive_identity(settings.seed, "validator", 0).public_key in validators:
         return SEEDED_SALT
     return hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest()
 

@@ -74,9 +74,9 @@ def test_nobody_can_compute_the_noise_of_a_run(caplog):
 
 
 @pytest.mark.parametrize("is_scenario", [True, False])
-def test_the_model_of_a_scenario_says_that_its_noise_is_known(tmp_path, capsys, is_scenario):
+def test_a_model_says_whether_its_noise_or_only_its_keys_are_known(tmp_path, capsys, is_scenario):
     """PRIV-14: whoever receives the folder has not seen the run's warning."""
-    options = OPTIONS | {"rounds": 1}
+    options = OPTIONS | {"rounds": 1, "encryption": True}
     if is_scenario:
         result = simulate_text(json.dumps({"run": options}), task=None, directory=tmp_path / "run")
     else:
@@ -89,6 +89,7 @@ def test_the_model_of_a_scenario_says_that_its_noise_is_known(tmp_path, capsys, 
         texts.append(capsys.readouterr().out)
     for text in texts:
         assert ("epsilon protects no data" in " ".join(text.split())) == is_scenario
+        assert ("the keys follow from a run's seed" in " ".join(text.split())) != is_scenario
 
 
 @pytest.mark.slow

@@ -47,6 +47,19 @@ def test_the_model_is_that_of_readable_updates_with_sizes_and_running_statistics
     assert masked.vector[-4:].max() > 20, "the running variances have moved far beyond the trained tensors' range"
 
 
+def test_the_status_counts_the_validators_of_a_later_configuration(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr("flobc.chain.update_readers.SEEDED_SALT", b"")  # as if the keys were secret
+    scenario = {
+        "run": {"task": TASK, "rounds": 6, "secure_aggregation": True, "trainers": 4, "validators": 5},
+        "speeds": {"training": "1s"},
+        "churn": {"events": [{"at": "2s", "what": "remove", "validators": [0]}]},
+    }
+    flobc.run(scenario=scenario, directory=tmp_path / "run", workers=1)
+    capsys.readouterr()
+    assert main(["status", "--json", str(tmp_path / "run")]) == 0
+    assert "unless 2 validators collude" in json.loads(capsys.readouterr().out)["readers"], "of five, it takes 3"
+
+
 def test_anyone_recomputes_the_models_and_notices_a_changed_masked_update(tmp_path, capsys):
     """MASK-11, MASK-13."""
     flobc.run(task=TASK, rounds=3, directory=tmp_path / "run", **MASKED)

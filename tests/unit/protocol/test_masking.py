@@ -138,6 +138,13 @@ def test_invalid_masking_on_another_chain():
         chain.vote(0, chain.update(0, masking=MaskedFields((), ())))
 
 
+@pytest.mark.parametrize(
+    ("payloads", "said"), [("public", "public"), ("encrypted", "encrypted; each validator could read each one")]
+)
+def test_the_statement_of_who_can_read_without_masks(payloads, said):
+    assert describe_readers(build_genesis(params=build_params(payloads=payloads))) == said
+
+
 @pytest.mark.parametrize(("mode", "creator"), [("allowlist", ""), ("invite", ", which the owner of the invitations")])
 def test_the_statement_of_who_can_read_names_each_way(mode, creator):
     said = describe_readers(build_genesis(4, 4, build_masked_params(mode=mode)))
