@@ -243,8 +243,8 @@ def _warn_of_embeddings(task: Task) -> None:
 
 
 def _choose_salt(settings: ResolvedSettings, validators: Sequence[bytes]) -> bytes:
-    is_confidential = get_protection(settings.params).is_confidential
-    if is_confidential and derive_identity(settings.seed, "validator", 0).public_key in validators:
+    seeded = (derive_identity(settings.seed, "validator", index).public_key for index in range(settings.validators))
+    if get_protection(settings.params).is_confidential and any(key in validators for key in seeded):
         return SEEDED_SALT
     return hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest()
 

@@ -60,6 +60,17 @@ def test_the_status_counts_the_validators_of_a_later_configuration(tmp_path, cap
     assert "unless 2 validators collude" in json.loads(capsys.readouterr().out)["readers"], "of five, it takes 3"
 
 
+def test_the_masks_are_known_even_if_the_first_validator_joins_later(tmp_path, capsys):
+    scenario = {
+        "run": {"task": TASK, "rounds": 2, "secure_aggregation": True, "trainers": 4, "validators": 5},
+        "churn": {"events": [{"at": "1s", "what": "join", "validators": [0]}]},
+    }
+    flobc.run(scenario=scenario, directory=tmp_path / "run", workers=1)
+    capsys.readouterr()
+    assert main(["status", "--json", str(tmp_path / "run")]) == 0
+    assert json.loads(capsys.readouterr().out)["readers"].endswith("anyone can remove them")
+
+
 def test_anyone_recomputes_the_models_and_notices_a_changed_masked_update(tmp_path, capsys):
     """MASK-11, MASK-13."""
     flobc.run(task=TASK, rounds=3, directory=tmp_path / "run", **MASKED)

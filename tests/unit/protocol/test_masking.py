@@ -139,7 +139,7 @@ def test_invalid_masking_on_another_chain():
 
 
 @pytest.mark.parametrize(
-    ("payloads", "said"), [("public", "public"), ("encrypted", "encrypted; each validator could read each one")]
+    ("payloads", "said"), [("open", "public"), ("encrypted", "encrypted; each validator could read each one")]
 )
 def test_the_statement_of_who_can_read_without_masks(payloads, said):
     assert describe_readers(build_genesis(params=build_params(payloads=payloads))) == said
