@@ -126,7 +126,7 @@ version: $(READY) ## set the version everywhere, and store this release's files 
 cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba
 	@PYTHONPATH=. $(BIN)/python -m tests.support.cluster.binaries
 
-check: $(READY) ## style, types, import rule, spelling, sizes, generated code
+check: $(READY) ## style, types, import rule, spelling, hosts and paths, generated code
 	@$(BIN)/ruff check
 	@$(BIN)/ruff format --check
 	@$(BIN)/mypy

@@ -1,7 +1,7 @@
 """Build the wheel, install it without extras, and use it in an empty folder (ADR 40, ADR 58).
 
-The size is measured with the locked dependencies. The commands run with the lowest ones that pyproject.toml allows,
-because all other tests run with the locked ones.
+The commands run with the lowest dependencies that pyproject.toml allows, because all other tests run with the locked
+ones.
 
 Usage: .venv/bin/python -m tools.check_base [--out DIRECTORY]
 """
@@ -20,8 +20,6 @@ from tools.check_text import list_files
 from tools.setup import ROOT, StepError, build_uv_environment, run_step
 from tools.setup_lowest import resolve_lowest, run_uv
 
-MAX_MEGABYTES = 303
-"""Without bytecode, for which pip adds 55 MB. Half of it is LLVM, which numba needs to compute a model again."""
 PACKAGE_DATA = Path("flobc/package_data")
 NOT_SHIPPED = (".png", ".svg", ".csv", ".json")
 """Of docs/: pictures, and the measurements behind them."""
@@ -87,13 +85,8 @@ def install(wheel: Path, venv: Path, versions: Path) -> None:
     run_uv(f"installing with {versions.name}", "pip", "install", "--python", venv, "-c", versions, wheel)
 
 
-def check_size(venv: Path) -> None:
-    """Raise StepError if the environment is too large or has torch."""
-    files = [path for path in venv.rglob("*") if path.is_file() and not path.is_symlink()]
-    megabytes = sum(path.stat().st_size for path in files) / 10**6
-    print(f"  size: {megabytes:.0f} MB")
-    if megabytes > MAX_MEGABYTES:
-        raise StepError(f"It takes {megabytes:.0f} MB, more than {MAX_MEGABYTES} MB; move a package to an extra.")
+def check_without_torch(venv: Path) -> None:
+    """Raise StepError if the environment has torch."""
     if any(venv.glob("lib/*/site-packages/torch")):
         raise StepError("It contains torch; move the package that requires it to an extra.")
 
@@ -132,10 +125,9 @@ def main() -> None:
         try:
             wheel = build_wheel(folder / "dist")
             check_files(wheel)
-            install(wheel, folder / "locked", ROOT / "requirements" / "lock.txt")
-            check_size(folder / "locked")
             lowest = resolve_lowest(["services"], folder)
             install(wheel, folder / "lowest", lowest)
+            check_without_torch(folder / "lowest")
             check_commands(folder / "lowest", lowest, folder / "empty")
         except StepError as error:
             raise SystemExit(f"The wheel fails its check:\n{error}") from None

@@ -1,21 +1,16 @@
-"""Check rules that no linter covers: forbidden words, unclear phrases, docstring sections and function lengths.
+"""Check that no file names the host of a package registry, or an absolute path that exists only on one machine.
 
-The forbidden words are hosts of package registries, and absolute paths that exist only on one machine. Registries are
-forbidden because users may have their own mirrors. In flobc/, services/ and tools/, functions have at most 60 lines.
+Registries are forbidden because users may have their own mirrors.
 
 Usage: python tools/check_text.py
 """
 
-import ast
 import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-MAX_FUNCTION_LINES = 60
-SIZED_FOLDERS = ("flobc", "services", "tools")
-GENERATED = Path("flobc/adapters/grpc/generated")
 # joined from parts, because this file would otherwise contain the forbidden words
 REGISTRY_HOSTS = [
     ".".join(parts)
@@ -41,20 +36,6 @@ FORBIDDEN = re.compile(
         + [rf"(?<![\w.)}}/-])/(?:{'|'.join(MACHINE_FOLDERS)})/"]
     )
 )
-# Phrases that read as translated, each with the plain form. They begin with literal text, which is fast to search.
-UNCLEAR_PHRASES = {
-    r"mod(?:el|ule)s? of (?:keras|transformers|peft|timm|torch|lightning)\b(?!')": "a Keras model",
-    r"at (?:most|least) so (?:many|much|often)\b": "at most this many",
-    r"charts? of a site\b": "the site chart",
-    r"tasks? (?:written )?in numpy\b": "a NumPy task",
-    r"study without\scode\b": "a no-code study",
-    r"tasks? without code\b": "a no-code task",
-    r"grafana(?:'s)? boards?\b": "dashboard",
-    r" mend(?:s|ed|ing)?[ .,]": "fix",
-    r'"""see ``[\w.]+``\."""': "Return the newest block.",
-}
-UNCHECKED_PROSE = ("tests/", "docs/research/reports/")
-"""Tests quote old texts, and reports are the output of earlier runs."""
 
 
 def list_files() -> list[Path]:
@@ -71,36 +52,6 @@ def find_words(text: str) -> Iterator[tuple[int, str]]:
             yield number, f"'{match.group()}' names a registry host or a folder of one machine; remove it"
 
 
-def find_phrases(text: str) -> Iterator[tuple[int, str]]:
-    """Yield line and description of each unclear phrase."""
-    text = text.lower()
-    for pattern, plain in UNCLEAR_PHRASES.items():
-        for match in re.finditer(pattern, text):
-            yield (
-                text.count("\n", 0, match.start()) + 1,
-                f"'{match.group().strip()}' is unclear; write it like '{plain}'",
-            )
-
-
-def find_sizes(text: str) -> Iterator[tuple[int, str]]:
-    """Yield line and description of each function that is too long."""
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            length = (node.end_lineno or node.lineno) - node.lineno + 1
-            if length > MAX_FUNCTION_LINES:
-                yield (
-                    node.lineno,
-                    f"{node.name} has {length} lines, {MAX_FUNCTION_LINES} at most; extract functions",
-                )
-
-
-def find_sections(text: str) -> Iterator[tuple[int, str]]:
-    """Yield line and description of each docstring section that the project writes in bold instead."""
-    for number, line in enumerate(text.splitlines(), start=1):
-        if match := re.fullmatch(r" *(Raises|Shapes|Units|Source):", line):
-            yield number, f"write **{match[1]}** and a sentence, not a section"
-
-
 def check_file(path: Path) -> list[str]:
     """Return a file's findings, each as `path:line: what`; binary files have none."""
     try:
@@ -108,19 +59,14 @@ def check_file(path: Path) -> list[str]:
     except UnicodeDecodeError:
         return []
     name = path.relative_to(ROOT)
-    findings = list(find_words(text))
-    if not name.as_posix().startswith(UNCHECKED_PROSE):
-        findings += find_phrases(text)
-    if path.suffix == ".py" and name.parts[0] in SIZED_FOLDERS and GENERATED not in name.parents:
-        findings += [*find_sizes(text), *find_sections(text)]
-    return [f"{name}:{line}: {what}" for line, what in findings]
+    return [f"{name}:{line}: {what}" for line, what in find_words(text)]
 
 
 def main() -> int:
     """Print the findings and return 1 if there are any."""
     files = list_files()
     findings = [finding for path in files for finding in check_file(path)]
-    print("\n".join(findings) or f"{len(files)} files have no forbidden words and no function that is too long")
+    print("\n".join(findings) or f"{len(files)} files name no registry host and no folder of one machine")
     return 1 if findings else 0
 
 

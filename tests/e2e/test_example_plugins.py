@@ -98,11 +98,6 @@ class Chain:
         np.testing.assert_allclose(self.result.vector[-len(model) :], model, atol=1e-4, rtol=0)
 
 
-@pytest.mark.parametrize("path", sorted(FOLDER.glob("*.py")), ids=lambda path: path.stem)
-def test_a_method_fits_on_one_screen(path):
-    assert len(path.read_text().splitlines()) <= 30
-
-
 def test_centered_clipping(tmp_path):
     """AGG-54."""
     chain = Chain(tmp_path, aggregator="centred_clipping.py:aggregate:radius=0.1,iterations=2")

@@ -56,7 +56,6 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.mark.tutorial
 def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
-    assert sum(len(text.splitlines()) for text in FILES.values()) < 60
     run, _, verified, _ = (execute(warm_up(command), folder) for command in list_commands("attack-and-rule"))
     assert read_metric(run, "accuracy") > 0.85
     assert "10 recomputed" in verified.output

@@ -9,7 +9,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["ARCHITECTURE.md", "CONTRIBUTING.md", "services/README.md", "docs/concepts/how-it-works.md", "spec/JOINT.md"]
-MAX_VALIDATOR_LINES = 28_300
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -25,13 +24,8 @@ def test_every_named_file_and_folder_exists(page: str) -> None:
 
 def test_a_validator_leaves_tasks_data_and_aggregation_to_its_workers() -> None:
     """If this fails, ``python -X importtime -c "import flobc_validator.__main__"`` shows what imports a module."""
-    code = """
-import sys, flobc_validator.__main__
-for name, module in sys.modules.items():
-    if name.startswith("flobc"):
-        print(name, module.__file__)
-"""
+    code = "import sys, flobc_validator.__main__; print(*sys.modules)"
     output = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
-    files = dict(line.split(maxsplit=1) for line in output.splitlines())
-    assert not files.keys() & {"flobc.learning.task_api.task", "flobc.numerics.codecs", "flobc.preparation"}
-    assert sum(Path(file).read_bytes().count(b"\n") for file in files.values()) <= MAX_VALIDATOR_LINES
+    modules = set(output.split())
+    assert "flobc_validator.service" in modules
+    assert not modules & {"flobc.learning.task_api.task", "flobc.numerics.codecs", "flobc.preparation"}

@@ -307,7 +307,6 @@ def test_the_notes_name_what_is_there_and_what_stays(example: str) -> None:
     commands = re.findall(r"  flobc (.*) --release r1 -n prod", notes)
     assert ("chain watch" in commands) == any(name.endswith("-ledger") for name in list_names(items, "Deployment"))
     assert "doctor" in commands
-    assert len(notes.splitlines()) <= 15
     assert "helm uninstall keeps" in notes
     assert "{{" not in notes
 

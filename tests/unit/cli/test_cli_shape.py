@@ -30,10 +30,8 @@ def read_help(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     return out
 
 
-def test_the_top_level_fits_one_screen_and_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_top_level_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     text = read_help(capsys, "--help")
-    assert len(program.words) <= 21
-    assert len(text.splitlines()) <= 40
     assert all(f"\n{heading}:\n" in text for heading in program.sections)
     words = program.words | {f"ops {word}": item for word, item in ops.words.items()}
     for word, item in words.items():

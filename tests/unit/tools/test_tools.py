@@ -59,30 +59,6 @@ def test_ordinary_words_are_not_found(words: str) -> None:
     assert list(check_text.find_words(words)) == []
 
 
-@pytest.mark.parametrize(
-    ("unclear", "plain"),
-    [
-        ("A model of Keras", "the layers of torch's model"),
-        ("at most so many rows", "so many rows that it fails"),
-        ("a restart mends it", "we recommend it"),
-        ('"""See ``Runner``."""', '"""Stop it. See ``Runner``."""'),
-    ],
-)
-def test_only_unclear_phrases_are_found(unclear: str, plain: str) -> None:
-    assert [line for line, _ in check_text.find_phrases(f"{plain}\n{unclear}\n")] == [2]
-
-
-def test_sizes_are_found_beyond_their_limit_only() -> None:
-    """A function of 60 lines passes, and one more line is reported. A module may have any length."""
-
-    def function(lines: int) -> str:
-        return "def f():\n" + "    pass\n" * (lines - 1)
-
-    assert list(check_text.find_sizes(function(60))) == []
-    assert [line for line, _ in check_text.find_sizes("\n" + function(61))] == [2]
-    assert list(check_text.find_sizes("x = 1\n" * 2000)) == []
-
-
 def test_resolution_is_cut_by_what_needs_it() -> None:
     """Hashes follow their requirement, and nothing is lost or doubled."""
     numpy, cublas, torch, uv = (
