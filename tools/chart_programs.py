@@ -5,6 +5,7 @@ an ``if``, because Helm then prints what is allowed; for ``anyOf`` it prints eve
 """
 
 import dataclasses
+import inspect
 import re
 from pathlib import Path
 from typing import Any, get_args
@@ -14,6 +15,8 @@ from flobc.learning.tasks.image_classification import list_models
 from flobc.learning.tasks.simulated_sites import DATA_SETS, DIFFERENCES, MAX_SITES, MISTAKES
 from flobc.learning.tasks.synthetic import SyntheticOptions
 from flobc.learning.user_code.task_names import shipped_names
+from flobc.research.attacks.poisoning import OmniscientAttack
+from flobc.research.attacks.registry import ATTACKS
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 
@@ -62,9 +65,27 @@ def build_definitions(templates: Path) -> dict[str, Schema]:
     return {GENERATED + name: schema for name, schema in definitions.items()}
 
 
+def build_names() -> dict[str, Any]:
+    """Return the shipped rules and attacks with the names of their options, for the templates' checks.
+
+    A schema could list them too, but it cannot say in one sentence that a plug-in is allowed as well.
+    """
+    rules = {
+        name: {rule: list(PARAMETERS[name].list_arguments(rule)) for rule in PARAMETERS[name].kind.choices}
+        for name in ("trust", "sync")
+    }
+    omniscient = [name for name, kind in ATTACKS.items() if issubclass(kind, OmniscientAttack)]
+    attacks = {
+        name: list(dict.fromkeys([*inspect.signature(kind).parameters, "claim"]))
+        for name, kind in ATTACKS.items()
+        if name not in omniscient
+    }
+    return {**rules, "attacks": attacks, "omniscientAttacks": omniscient}
+
+
 def list_flags() -> list[str]:
     """Return the options of ``flobc ops genesis`` that ``chain.options`` may contain."""
-    names = {parameter.name for parameter in list_options("system")} - {"attack"}  # the images contain none
+    names = {parameter.name for parameter in list_options("system")} - {"attack"}  # a group of trainers has it
     return sorted(flag for name in names - SET_BY_THE_CHART for flag in PARAMETERS[name].flags)
 
 

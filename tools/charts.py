@@ -3,6 +3,7 @@
 - Each key's comment and default in values.yaml are copied to values.schema.json and to the table of README.md.
 - The definitions ``generated.*`` of values.schema.json are made from the programs' declarations. The rest of that file
   is written by hand.
+- files/names.yaml lists the shipped rules and attacks.
 - The helpers that both charts use are copied to the site chart, so that each chart is complete without the other.
 - charts/flobc is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm.
   So a change of the chart shows its effects in a review.
@@ -20,7 +21,7 @@ from typing import Any
 import helm_python
 import yaml
 
-from tools.chart_programs import GENERATED, build_definitions
+from tools.chart_programs import GENERATED, build_definitions, build_names
 from tools.generated import ROOT, write_or_check
 
 CHART = ROOT / "charts" / "flobc"
@@ -195,7 +196,8 @@ def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
     there = list(RENDERED.glob("*.yaml"))
     # First, because the charts themselves contain these files.
-    described = write_or_check(describe() | describe(SITE_CHART) | copy_helpers(), arguments, "make charts")
+    names = {CHART / "files" / "names.yaml": HEADING + yaml.safe_dump(build_names(), default_flow_style=None)}
+    described = write_or_check(describe() | describe(SITE_CHART) | copy_helpers() | names, arguments, "make charts")
     return described or write_or_check(build(), arguments, "make charts", there)
 
 

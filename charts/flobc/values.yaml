@@ -38,8 +38,17 @@ scaling: helm
 # the training.
 rounds: 0
 
-# The machine learning task. Task and seed are fixed for the life of a chain; an upgrade that changes them is refused.
+# The machine learning task and the chain's rules. Task and seed are fixed for the life of a chain.
 chain:
+  # The trust policy: penalty, flobc_plus, flobc, none, or a plug-in. "" means what `flobc run` chooses, usually penalty.
+  # It can change while the chain trains.
+  trust: ""
+  # The synchronisation scheme: bsp, ssp, bap, adaptive, or a plug-in. "" means what `flobc run` chooses, usually bsp. It
+  # can change while the chain trains.
+  sync: ""
+  # How long a round waits for late trainers, such as 30s. "" means what `flobc run` chooses, usually 1min. It can change
+  # while the chain trains.
+  roundTimeout: ""
   # The task; digits and synthetic need no external data.
   task: digits
   # The seed for the data shards and the first model.
@@ -47,20 +56,22 @@ chain:
   # Mask updates, so that only their sum can be read. Then no update is scored. It needs 3 to 64 trainers, and cannot
   # change later.
   secureAggregation: false
-  # Additional options of `flobc ops genesis`, such as ["--sync", "ssp", "--codec", "sign"]. Most can change later,
+  # Additional options of `flobc ops genesis`, such as ["--aggregator", "median", "--codec", "sign"]. Most can change later,
   # but not the codec.
   options: []
 
 # The data for training and validation.
 data:
-  # The number of shards of the training data. Additional trainers reuse the first shards.
-  shards: 10
-  # How the data is divided into shards: iid, shared, dirichlet:0.5, label:2, quantity:0.5 or groups.
-  partition: iid
+  # The number of shards of the training data; null means one for each trainer of the install. Scaling keeps the shards:
+  # more trainers share them, and fewer leave some unused. With a greater number, each new trainer brings more data.
+  shards: null
+  # How the data is divided into shards: iid, shared, dirichlet:0.5, label:2, quantity:0.5 or groups. "" means what
+  # `flobc run` chooses, usually iid. It is fixed for the life of a chain.
+  partition: ""
   # A PersistentVolumeClaim with data sets, mounted read-only by all trainers and validators; "" if the task needs none.
   existingClaim: ""
   # Parties with their own data, each {name, volume, nodeSelector}; `volume` is a volume of a pod without its name. Each
-  # party runs one trainer and one validator, and only these mount its volume. They use all of it, whatever `shards` is.
+  # party runs one trainer and one validator, and only these mount its volume. They use all of it.
   parties: []
 
 # The chain's genesis and keys.
@@ -71,8 +82,8 @@ genesis:
   existingConfigMap: ""
   # Who may join as a trainer: invite (anyone with an invitation), allowlist (founders only) or open (anyone).
   admission: invite
-  # The number of trainers in the genesis, with keys created by the Job. The first block needs at least one.
-  founders: 1
+  # The number of trainers in the genesis; null means all trainers of the install. Later trainers begin on probation.
+  founders: null
   # The operator's key, which signs invitations.
   operator:
     # The Secret with the operator's key in `operator`; "" to let the Job create one.
@@ -92,7 +103,7 @@ genesis:
     requests: {cpu: 50m, memory: 256Mi}
     limits: {memory: 1Gi}
 
-# An upgrade that changes the number of validators or `chain.options` changes the running chain.
+# An upgrade that changes the number of validators or a rule in `chain` changes the running chain.
 reconfiguration:
   # Let the release's validators approve such changes; false refuses the upgrade.
   autoApprove: true
@@ -102,9 +113,13 @@ reconfiguration:
 
 # Trainers train the model, each on its own shard of the data.
 trainers:
-  # The number of pods; null means 2, the number of `data.parties`, or the trainers' part by `ratio`.
+  # The number of pods; null means the trainers' part by `ratio`, or else the pods of `groups` or `data.parties`, or 2.
   replicas: null
-  # The number of trainers per pod; they share connections and the model.
+  # Some of these pods with their own settings, each {name, replicas}, and optionally resources, nodeSelector, tolerations,
+  # affinity, priorityClassName and runtimeClassName. For experiments also `attack`, such as "gaussian:std=0.05", and
+  # `slowdown`, such as 4 for trainings that take four times as long.
+  groups: []
+  # The number of trainers per pod; they share connections and the model. It is fixed for the life of a chain.
   perPod: 1
   # The shortest time between the starts of two rounds, in milliseconds. At 500, digits needs about one core. At 0, it
   # uses all that it can get, as a load test should. Longer rounds are not delayed.
@@ -114,13 +129,14 @@ trainers:
   # How an upgrade replaces the pods, as in a StatefulSet. The default is one at a time, which is slow for many trainers
   # (`flobc docs kubernetes`).
   updateStrategy: {type: RollingUpdate}
-  # The Secret with the keys `trainer-N`; "" for the one that the genesis Job creates. Trainers without a key create one.
+  # The Secret with the keys `trainer-N`, in a group `trainer-GROUP-N`; "" for the one that the genesis Job creates.
+  # Trainers without a key create one.
   existingKeysSecret: ""
   # The size of each pod's volume for keys, unsent updates, and three times the model.
   storage: 1Gi
   # The storage class of the volumes; "" means the cluster's default.
   storageClassName: ""
-  # The size of a separate volume with data sets for each pod, mounted read-only; "" for none. Requires `data.shards: 1`.
+  # The size of a separate volume with data sets for each pod, mounted read-only; "" for none. Each pod uses all of its data.
   dataStorage: ""
   # The size of each pod's /tmp, and of its shared memory.
   tmpSize: 1Gi

@@ -4,6 +4,4 @@ data:
     - {name: north, volume: {persistentVolumeClaim: {claimName: north}}}
     - {name: south, volume: {persistentVolumeClaim: {claimName: south}}}
     - {name: west, volume: {persistentVolumeClaim: {claimName: west}}}
-genesis:
-  founders: 3
 rounds: 5

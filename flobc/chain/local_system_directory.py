@@ -35,6 +35,8 @@ NAMES = "names.json"
 """File with the trainers' names by public key, for web pages and reports."""
 VALIDATORS = "validators"
 """File with the validators' addresses, one in each line. Services read it while they run."""
+SHARDS_FILE = "shards.json"
+"""File with the number of training examples in each shard. It is absent if only the task knows them."""
 ROLES = ("ledger", "validator", "trainer", "explorer")
 """Kinds of services in the order in which they start. They stop in the reverse order."""
 
@@ -43,7 +45,8 @@ ROLES = ("ledger", "validator", "trainer", "explorer")
 class SystemPlan:
     """The services of a system and their addresses. The addresses stay the same after a restart.
 
-    ``rounds``: the height at which training ends; 0 means never.
+    ``rounds``: the height at which training ends; 0 means never. ``slowdowns``: the slow trainers of an experiment,
+    as ``FACTOR@SHARE``.
     """
 
     kafka: str
@@ -57,6 +60,7 @@ class SystemPlan:
     keeps_updates: bool = True
     keep_blocks: int = 0
     rounds: int = 0
+    slowdowns: tuple[str, ...] = ()
 
     def list_nodes(self) -> list[tuple[str, int]]:
         """Return role and index of every process, in the order of starting."""
@@ -64,6 +68,11 @@ class SystemPlan:
         counts = {"ledger": len(self.ledgers), "validator": len(self.validators), "trainer": processes}
         counts["explorer"] = int(bool(self.explorer))
         return [(role, index) for role in ROLES for index in range(counts[role])]
+
+    def list_trainers(self, process: int) -> range:
+        """Return the numbers of the trainers that run in one trainer process."""
+        first = process * self.trainers_per_process
+        return range(first, min(first + self.trainers_per_process, self.trainers))
 
 
 def is_system_directory(root: Path) -> bool:

@@ -1,4 +1,7 @@
-"""Which nodes attack: ``NAME:key=value@SHARE`` or ``@[NODE,NODE]``, as far as it needs no code of an attack."""
+"""Which nodes attack or are slow: ``NAME:key=value@SHARE``, ``FACTOR@SHARE``, or either with ``@[NODE,NODE]``.
+
+This module needs no code of an attack.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,9 @@ from flobc.text.did_you_mean import suggest
 from flobc.text.formatting import show_text
 
 A = TypeVar("A")
+
+MAX_SLOWDOWN = 1_000
+"""A training of a second then takes a quarter of an hour. A greater factor is most likely a typing error."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +51,28 @@ def split_share(text: str) -> AttackSpec[str]:
     return AttackSpec(body, fraction)
 
 
+def parse_slowdown(text: str) -> AttackSpec[float]:
+    """Return how many times as long a training takes, and the trainers after ``@``.
+
+    >>> parse_slowdown("4@25%")
+    AttackSpec(attack=4.0, fraction=0.25, names=())
+
+    Raises:
+        UsageError: If the factor or the share is invalid.
+    """
+    spec = split_share(text)
+    try:
+        factor = float(spec.attack)
+    except ValueError:
+        factor = math.nan
+
+    if not 1 < factor <= MAX_SLOWDOWN:
+        raise UsageError(
+            f"The slowdown {text!r} must begin with a factor above 1 and at most {MAX_SLOWDOWN}, such as 4@0.25."
+        )
+    return AttackSpec(factor, spec.fraction, spec.names)
+
+
 def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
     """Return the number of the node with this site's name or number. ``sites`` has the nodes' sites in their order.
 
@@ -62,31 +90,40 @@ def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
     raise UsageError(f"There is no {role} {name!r}{suggest(name, sites)} Give {' or '.join(choices)}.")
 
 
-def choose_attackers(specs: Iterable[AttackSpec[A]], nodes: int, role: str, sites: Sequence[str] = ()) -> dict[int, A]:
+def choose_attackers(
+    specs: Iterable[AttackSpec[A]], nodes: int, role: str, sites: Sequence[str] = (), what: str = "attacks"
+) -> dict[int, A]:
     """Return each attacking node's attack by its number. A fraction takes the highest numbers that no attack names.
+
+    Messages call the specs ``what``.
 
     **Raises** UsageError if there are more attackers than nodes, or a name is unknown or repeated.
     """
     ordered = sorted(specs, key=lambda spec: not spec.names)
-    validate_counts(ordered, nodes, role)
+    validate_counts(ordered, nodes, role, what)
     attacks: dict[int, A] = {}
     for spec in ordered:
         free = [index for index in range(nodes) if index not in attacks]
         named = [find_node(name, nodes, role, sites) for name in spec.names]
         for index in named or free[-spec.count_attackers(nodes) :]:
             if index in attacks:
-                raise UsageError(f"The attacks name {role} {index} twice, but it can make only one; name it once.")
+                raise UsageError(f"The {what} name {role} {index} twice, but it can have only one; name it once.")
             attacks[index] = spec.attack
     return attacks
 
 
-def validate_counts(specs: Iterable[AttackSpec[A]], nodes: int, role: str) -> None:
+def validate_counts(specs: Iterable[AttackSpec[A]], nodes: int, role: str, what: str = "attacks") -> None:
     """Check that there are enough nodes for the attacks. This needs no data. **Raises** UsageError."""
     if sum(spec.count_attackers(nodes) for spec in specs) > nodes:
-        raise UsageError(f"The run has only {nodes} {role}s, but the attacks need more; lower the fractions after '@'.")
+        raise UsageError(f"The run has only {nodes} {role}s, but the {what} need more; lower the fractions after '@'.")
 
 
 def name_attackers(texts: Iterable[str], trainers: int, sites: Sequence[str] = ()) -> dict[int, str]:
     """Return the name of each attacking trainer's attack, by the trainer's number. **Raises** UsageError."""
     chosen = choose_attackers(map(split_share, texts), trainers, "trainer", sites)
     return {index: split_arguments(text)[0] for index, text in chosen.items()}
+
+
+def choose_slowdowns(texts: Iterable[str], trainers: int, sites: Sequence[str] = ()) -> dict[int, float]:
+    """Return the factor of each slow trainer, by the trainer's number. **Raises** UsageError."""
+    return choose_attackers(map(parse_slowdown, texts), trainers, "trainer", sites, "slowdowns")

@@ -75,7 +75,7 @@ class ResolvedSettings:
         NO_SIZES,
         "numbers of examples on which the members agree, one per trainer, such as 9000,500,500; they count in full, "
         "while a claim counts at most as the median; 0: only claimed; none: all only claimed; shards: the true sizes, "
-        "in a run or simulation, where this is the default if the data is divided by site",
+        "which is the default if the data is divided by site",
         sizes_kind(),
         read_if=(when("weight_by", "examples"),),
     )

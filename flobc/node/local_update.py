@@ -6,6 +6,7 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 from __future__ import annotations
 
 import math
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -113,6 +114,7 @@ class TrainedUpdate:
     ``vector`` is None if no caller needs it any more. A large model's vector would otherwise stay in memory for too
     long. ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with
     partitions reports, because only the task knows their sizes. ``loss`` is the mean training loss.
+    ``duration_s`` is the real time that the task took, for all trainings that it computed together.
     """
 
     vector: Vector | None
@@ -120,6 +122,7 @@ class TrainedUpdate:
     state: bytes = field(default=b"", repr=False)
     examples: int | None = None
     loss: float = math.nan
+    duration_s: float = field(default=0.0, compare=False)
 
 
 class RemoteTraining(ABC):
@@ -137,6 +140,8 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     """
     if isinstance(task, RemoteTraining):
         return task.train_updates(coding, base, trainings)
+
+    started_s = time.perf_counter()
     states = [b""] * len(trainings)
     if coding.mechanism is not None:
         results = [_train_privately(task, coding.mechanism, base, each) for each in trainings]
@@ -147,13 +152,21 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             results = _train_all(task, base, trainings, settings)
     if len(results) != len(trainings):
         raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
+    duration_s = time.perf_counter() - started_s
+
     has_partitions = has_capability(task, PartitionedTask)
     counts = [max(1, result.examples) if has_partitions else None for result in results]
     vectors = [result.vector for result in results]
     losses = [result.loss for result in results]
     del results  # so that each vector is freed as soon as it is encoded
     return [
-        replace(finish_training(coding, base, training, vectors.pop(0)), state=state, examples=count, loss=loss)
+        replace(
+            finish_training(coding, base, training, vectors.pop(0)),
+            state=state,
+            examples=count,
+            loss=loss,
+            duration_s=duration_s,
+        )
         for training, state, count, loss in zip(trainings, states, counts, losses, strict=True)
     ]
 

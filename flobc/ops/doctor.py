@@ -39,6 +39,7 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
+from flobc.analysis.data_coverage import DataCoverage
 from flobc.analysis.problem_notices import Notice, list_sentences, read_notices
 from flobc.analysis.site_table import WINDOW
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
@@ -50,6 +51,7 @@ from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
 from flobc.node.retention import compute_updates_window_s
+from flobc.ops.local.data_coverage import find_system_coverage
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
@@ -149,6 +151,16 @@ def check_processes(root: Path) -> Iterator[CheckResult]:
     running = sum(pid is not None for pid in processes.values())
     if running:
         yield CheckResult("ok", "processes", f"{running} of {len(processes)} run")
+
+
+def check_coverage(coverage: DataCoverage | None, advice: str) -> Iterator[CheckResult]:
+    """Yield how much of the training data has no trainer, with ``advice`` if any has none; nothing if it is unknown."""
+    if coverage is None:
+        return
+    if coverage.unused:
+        yield CheckResult("warning", "training data", f"{coverage.describe()}; {advice}.")
+    else:
+        yield CheckResult("ok", "training data", coverage.describe())
 
 
 def read_exit_reason(log: Path) -> str:
@@ -700,6 +712,7 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
         yield from check_keys(subject.root)
         if is_system_directory(subject.root):
             yield from check_processes(subject.root)
+            yield from check_coverage(find_system_coverage(subject.root), "run all trainers of the genesis")
             yield from check_health_issues(subject.root)
         elif is_run_directory(subject.root):
             yield from check_run(subject.root)

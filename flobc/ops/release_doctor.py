@@ -13,7 +13,8 @@ from functools import partial
 
 from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
 from flobc.errors import FlobcError, UsageError
-from flobc.ops.doctor import CheckResult, Level, describe_backdoor, describe_health_issue
+from flobc.ops.doctor import CheckResult, Level, check_coverage, describe_backdoor, describe_health_issue
+from flobc.ops.release_data import find_release_coverage
 from flobc.runtime import connection_monitor
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, FILE_NAME
 from flobc.text.formatting import show_count
@@ -35,6 +36,7 @@ def examine_release(release: Release, rounds: int | None = None) -> Iterator[Che
     workloads = release.list_workloads()
     pods = release.list_pods()
     yield from check_pods(release, workloads, pods)
+    yield from check_data(release)
     rounds = rounds or max((int(each.environment.get("FLOBC_ROUNDS", 0)) for each in workloads), default=0)
     yield from check_servers(release, workloads, pods, rounds)
     nodes = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator", "ledger")]
@@ -59,6 +61,16 @@ def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[P
             missing = f"{counts}; Kubernetes has not created {wanted - len(existing)}: {refusal.rstrip('.')}."
             yield CheckResult("problem", f"{role} pods", missing)
         yield from (_describe_unready(release, pod) for pod in existing if not pod.is_ready)
+
+
+def check_data(release: Release) -> Iterator[CheckResult]:
+    """Yield how much of the release's training data has no trainer."""
+    try:
+        coverage = find_release_coverage(release)
+    except FlobcError as error:
+        yield CheckResult("warning", "training data", f"not checked: {error}")
+        return
+    yield from check_coverage(coverage, "run more trainers, or divide the data among these with the value data.shards")
 
 
 def check_site_pod(release: Release) -> Iterator[CheckResult]:

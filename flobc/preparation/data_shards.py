@@ -87,6 +87,14 @@ class Shards:
     test_groups: npt.NDArray[np.str_] | None = None
     splits: Splits | None = None
 
+    def count_examples(self) -> list[int] | None:
+        """Return the number of examples in each trainer's shard, or None if the task divides its data itself."""
+        return [len(rows) for rows in self.trainers.rows] if isinstance(self.trainers, LazyShards) else None
+
+    def get_training_shards(self, first: int, count: int) -> list[Examples]:
+        """Return the shards of ``count`` consecutive trainers. After the last shard, the first one is used again."""
+        return [self.trainers[index % len(self.trainers)] for index in range(first, first + count)]
+
     def describe(self, task: Task) -> list[str]:
         """Return sentences about the data: how the task read it, and which trainer has which groups of it."""
         notes = list(task.notes) if has_capability(task, NotingTask) else []
@@ -155,16 +163,24 @@ def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
     return [*shown, "..."] if len(groups) > _SHOWN_GROUPS else shown
 
 
-def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:
-    """Return the shards of ``count`` consecutive trainers, starting with the shard ``assignment``.
+def build_training_shards(task: Task, assignment: ShardAssignment) -> Shards:
+    """Load the data set and divide its training data, as a run in one process does. The result has no validators.
 
-    In a run in one process, these trainers get the same shards. After the last shard, the first one is used again.
+    Raises:
+        UsageError: If the data is missing, or does not fit the partition.
     """
     if has_capability(task, PartitionedTask):
-        train = _load_partitions(task, assignment).train
-        return [_get_partition(train, index) for index in range(assignment.index, assignment.index + count)]
-    dealt = _load_dealt_training(task, assignment)
-    return [dealt[index % assignment.shards] for index in range(assignment.index, assignment.index + count)]
+        splits = _load_partitions(task, assignment)
+        return Shards([_get_partition(splits.train, index) for index in range(len(splits.train))], (), splits.test)
+
+    splits = _load_splits(task, assignment.data_directory, assignment.seed)
+    trainers = _deal_training(splits, assignment.shards, assignment.partition, assignment.seed)
+    return Shards(trainers, (), splits.test, splits.test_groups, splits)
+
+
+def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:
+    """Return the shards of ``count`` consecutive trainers, starting with the shard ``assignment``."""
+    return build_training_shards(task, assignment).get_training_shards(assignment.index, count)
 
 
 def find_nonfinite_training_value(task: Task, assignment: ShardAssignment, ahead: int) -> str | None:

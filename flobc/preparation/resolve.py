@@ -348,7 +348,7 @@ def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Giv
         yield {"validators": values["trainers"]}, f"--validator-partition {BY_SITE}"
     if _needs_all_updates(values):
         yield {"min_updates": values["trainers"]}, "--secure-aggregation with fewer than 4 validators"
-    if purpose not in WITH_SERVICES and _has_site_sizes(values):
+    if purpose != "study" and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
     if values["schedule"] != "constant" and ("schedule" in asked or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
@@ -436,10 +436,8 @@ def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
     """Check that ``sizes`` gives one size to each trainer. **Raises** ParameterError."""
     if sizes == NO_SIZES:
         return
-    if sizes == SHARD_SIZES and purpose in WITH_SERVICES:
-        raise ParameterError(
-            "sizes", "Only its trainer knows a service's shard; give --sizes a number for each trainer."
-        )
+    if sizes == SHARD_SIZES and purpose == "study":
+        raise ParameterError("sizes", "Only a site knows the size of its data; give --sizes a number for each trainer.")
     count = len(sizes.split(","))
     if sizes != SHARD_SIZES and count != trainers:
         raise ParameterError(

@@ -222,7 +222,7 @@ rules:
 - apiGroups: ['']
   resources: [configmaps]
   resourceNames: [flobc-chain]
-  verbs: [get]
+  verbs: [get, patch]
 - apiGroups: ['']
   resources: [secrets]
   resourceNames: [flobc-trainer-keys, flobc-validator-keys, flobc-operator-key, flobc-invitation]
@@ -280,9 +280,10 @@ spec:
         image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
-        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
+        args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: ROUNDS, value: '0'}
         - {name: TRAINER_KEYS, value: flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
@@ -914,9 +915,10 @@ spec:
         image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, approve-values]
-        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
+        args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
         - {name: SCALE_DOWN, value: '{"flobc-validator":2}'}
         - {name: AUTO_APPROVE, value: 'true'}
@@ -984,9 +986,10 @@ spec:
         image: flobc-validator:2.0.0
         imagePullPolicy: IfNotPresent
         command: [python, -m, flobc.ops.k8s_jobs, await-values]
-        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '2', --admission, invite]
+        args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
         - {name: SCALE_DOWN, value: '{"flobc-validator":2}'}
         - {name: AUTO_APPROVE, value: 'true'}
@@ -1109,12 +1112,13 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ this pod waits; add validators with helm upgrade, not kubectl scale.\" >&2\n    until [ -e \"$keys/validator-$FLOBC_INDEX\"\
     \ ]; do sleep 1; done\nfi\n\numask 077\nplace() { # FROM TO: whole or not at all\n    cp \"$1\" \"$2.new\"\n    mv \"\
     $2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nset -- # the keys to create\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index\
-    \ + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e \"$keys/$role-$index\"\
-    \ ]; then\n        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        set -- \"$@\" \"$own\"\
-    \n    fi\n    index=$((index + 1))\ndone\nif [ \"$#\" -gt 0 ]; then\n    python -m flobc.ops.k8s_jobs create-keys \"$@\"\
-    \nfi\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [\
-    \ \"$role\" = validator ]; then\n    mkdir -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model \"\
-    $chain/genesis\" \"$data/models\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
+    \ + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    stored=\"$keys/$role${GROUP:+-$GROUP}-$index\"\
+    \ # a number may pass to a pod of another group, but its key must not\n    if [ -e \"$stored\" ]; then\n        place\
+    \ \"$stored\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        set -- \"$@\" \"$own\"\n    fi\n    index=$((index +\
+    \ 1))\ndone\nif [ \"$#\" -gt 0 ]; then\n    python -m flobc.ops.k8s_jobs create-keys \"$@\"\nfi\nif [ -e \"$invitation/invitation\"\
+    \ ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir\
+    \ -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/models\" \"$SEED\"\
+    \nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -1133,7 +1137,7 @@ kind: StatefulSet
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
-    app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
+    app.kubernetes.io/version: 2.0.0, flobc/group: default, helm.sh/chart: flobc-2.0.0}
   annotations: {flobc/fixed: 'task digits, seed 0'}
 spec:
   serviceName: flobc-trainer
@@ -1142,10 +1146,11 @@ spec:
   updateStrategy: {type: RollingUpdate}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
-    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
+    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer,
+      flobc/group: default}
   template:
     metadata:
-      labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc}
+      labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/name: flobc, flobc/group: default}
     spec:
       enableServiceLinks: false
       serviceAccountName: flobc-trainer
@@ -1199,6 +1204,9 @@ spec:
         - name: FLOBC_INDEX
           valueFrom:
             fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
+        - name: FLOBC_NAME
+          valueFrom:
+            fieldRef: {fieldPath: metadata.name}
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
         - {name: FLOBC_METRICS, value: '[::]:9100'}
         - {name: FLOBC_LOG_LEVEL, value: INFO}
@@ -1206,11 +1214,15 @@ spec:
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_REUSE_SHARDS, value: 'true'}
-        - {name: FLOBC_PARTITION, value: iid}
+        - name: FLOBC_PARTITION
+          valueFrom:
+            configMapKeyRef: {name: flobc-chain, key: partition, optional: false}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
-        - {name: FLOBC_SHARDS, value: '10'}
+        - name: FLOBC_SHARDS
+          valueFrom:
+            configMapKeyRef: {name: flobc-chain, key: shards, optional: false}
         - {name: FLOBC_KEY, value: '/data/keys/trainer-{index}'}
         - {name: FLOBC_TRAINERS_PER_PROCESS, value: '1'}
         - {name: FLOBC_MIN_INTERVAL_MS, value: '500'}
@@ -1261,7 +1273,7 @@ spec:
     kind: PersistentVolumeClaim
     metadata:
       name: data
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, flobc/group: default}
       annotations: {helm.sh/resource-policy: keep}
     spec:
       accessModes: [ReadWriteOnce]
@@ -1353,6 +1365,9 @@ spec:
         - name: FLOBC_INDEX
           valueFrom:
             fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
+        - name: FLOBC_NAME
+          valueFrom:
+            fieldRef: {fieldPath: metadata.name}
         - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
         - {name: FLOBC_LISTEN, value: '[::]:7000'}
         - {name: FLOBC_METRICS, value: '[::]:9100'}
@@ -1361,10 +1376,15 @@ spec:
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_REUSE_SHARDS, value: 'true'}
-        - {name: FLOBC_PARTITION, value: iid}
+        - name: FLOBC_PARTITION
+          valueFrom:
+            configMapKeyRef: {name: flobc-chain, key: partition, optional: false}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
+        - name: FLOBC_VALIDATOR_PARTITION
+          valueFrom:
+            configMapKeyRef: {name: flobc-chain, key: validator-partition, optional: false}
         - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
         - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_SCORERS, value: '1'}

@@ -278,7 +278,7 @@ def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) ->
     done = app.flobc("ops", "build-image", ".", "--tag", f"{project.registry}-flower", "--push")
     assert done.returncode == 0, done.stderr
     report("flobc ops build-image of a Flower app", f"{time.monotonic() - start_s:.0f} s")
-    counts = "trainers.replicas=1,validators.replicas=1,data.shards=1,explorer.enabled=false,rounds=2"
+    counts = "trainers.replicas=1,validators.replicas=1,explorer.enabled=false,rounds=2"
     app.release.install(tmp_path, app.read_values(), "--set", counts)
     app.release.wait_until("block 2", lambda: app.release.read_height() >= 2)
     assert len(app.release.list_trainers(2)) == 1
@@ -290,9 +290,7 @@ def test_a_script_trains_under_torchrun_from_its_image(project: Project, tmp_pat
     task = "script:train.py --site {index} --sites {count}"
     done = script.flobc("ops", "build-image", ".", "--task", task, "--tag", f"{project.registry}-script", "--push")
     assert done.returncode == 0, done.stderr
-    counts = (
-        "trainers.replicas=2,validators.replicas=1,data.shards=2,genesis.founders=2,explorer.enabled=false,rounds=3"
-    )
+    counts = "trainers.replicas=2,validators.replicas=1,explorer.enabled=false,rounds=3"
     launcher = "torchrun --standalone --nproc-per-node 2 --log-dir /tmp/ranks"
     ranks = f"trainers.launcher={launcher},trainers.resources.limits.memory=3Gi"
     script.release.install(tmp_path, script.read_values(), "--set", counts, "--set", ranks)

@@ -21,7 +21,7 @@ from flobc.ops.k8s_jobs.api_client import NamespaceClient
 from flobc.protocol.blocks import Block
 from flobc.runtime.health_issues import read_health_issues
 from tests.support.browser import open_browser, open_page
-from tests.support.chart_scripts import serve_api, store
+from tests.support.chart_scripts import build_job_values, serve_api, store
 from tests.support.system import OPTIONS, VALIDATORS, WholeSystem, whole_system
 
 pytestmark = pytest.mark.slow
@@ -146,7 +146,9 @@ def test_the_charts_jobs_make_the_chain_follow_the_values(system: WholeSystem, m
         variables |= {"CHAIN": "chain", "VALIDATOR_KEYS": "keys", "AUTO_APPROVE": "true"}
         for name, value in (variables | {"LEDGERS": system.plan.ledgers[0], "FLOBC_KAFKA": system.plan.kafka}).items():
             monkeypatch.setenv(name, value)
-        NamespaceClient().annotate("chain", {"flobc/options": " ".join(build_options(VALIDATORS))})
+        monkeypatch.setenv("VALUES", build_job_values({"ratio": f"1:{VALIDATORS + 2}"}))
+        annotations = {"flobc/options": " ".join(build_options(VALIDATORS)), "flobc/first-options": "--trainers 3"}
+        NamespaceClient().annotate("chain", annotations | {"flobc/fixed": '{"chain.seed": "0"}'})
 
         jobs.approve_values(build_options(VALIDATORS + 2))  # their pods never start
         assert len(api.get_entries("secrets", "keys")) == VALIDATORS + 2
@@ -160,7 +162,8 @@ def test_the_charts_jobs_make_the_chain_follow_the_values(system: WholeSystem, m
             broken.setattr(jobs, "APPROVAL_S", 0.0)
             with pytest.raises(UsageError, match="have not approved"):
                 jobs.await_values(build_options(VALIDATORS - 1))
-            with pytest.raises(UsageError, match="cannot change"):
+            broken.setenv("VALUES", build_job_values({"chain": {"seed": 1}}))
+            with pytest.raises(UsageError, match="fixed for the life of a chain"):
                 jobs.approve_values(["--seed", "1", *build_options(VALIDATORS)])
         assert [upgrade(count) for count in (VALIDATORS - 1, VALIDATORS)] == [VALIDATORS - 1, VALIDATORS]
         monkeypatch.setenv("ROUNDS", "1")

@@ -11,6 +11,9 @@ from typing import Any
 
 import pytest
 
+from flobc.ops.k8s_jobs.genesis import list_first_options
+from flobc.ops.k8s_jobs.release_values import parse_release_values
+
 # Helm is written in Go, whose garbage collector would take a third of the time of each rendering.
 os.environ.setdefault("GOGC", "800")
 helm = pytest.importorskip("helm_python", reason="needs helm-python-sdk")
@@ -90,6 +93,12 @@ def get_pod(items: list[Item], name: str) -> Item:
 
 def get_environment(pod: Item) -> dict[str, Any]:
     return {entry["name"]: entry.get("value") for entry in pod["containers"][0].get("env", [])}
+
+
+def list_genesis_arguments(values: Item) -> list[str]:
+    """The options with which the genesis Job of an install calls ``flobc ops genesis``, except the operator's key."""
+    job = get_pod(render(values), "r1-flobc-genesis")
+    return [*job["containers"][0]["args"], *list_first_options(parse_release_values(get_environment(job)["VALUES"]))]
 
 
 def refuse(values: Item) -> str:

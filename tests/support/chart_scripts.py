@@ -14,6 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+from tests.support.chart import Item, get_environment, get_pod, render
+
 ROOT = Path(__file__).resolve().parents[2]
 ENROL = ROOT / "charts" / "flobc" / "files" / "enrol.sh"
 
@@ -97,6 +99,17 @@ def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess
     }
     command = [sys.executable, "-m", "flobc.ops.k8s_jobs", job, *arguments]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+def build_job_values(values: Item) -> str:
+    """The variable VALUES of the chart's Jobs."""
+    return get_environment(get_pod(render(values), "r1-flobc-genesis"))["VALUES"]
+
+
+def run_genesis_job(api: Api, values: Item) -> subprocess.CompletedProcess[str]:
+    """Run the genesis Job with the arguments and variables that the chart gives it."""
+    job = get_pod(render(values), "r1-flobc-genesis")
+    return run_job(api, "publish-genesis", *job["containers"][0]["args"], **get_environment(job))
 
 
 def enrol(

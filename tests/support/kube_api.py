@@ -21,6 +21,7 @@ from typing import Any
 from unittest.mock import patch
 from urllib.parse import parse_qs, urlsplit
 
+from flobc.ops.release_data import DIVISION, Division
 from tests.support.kube_forward import forward, send_output
 
 NAMESPACE, RELEASE = "flobc", "lab"
@@ -64,17 +65,29 @@ class KubeApi:
         name = f"{release}-{role}"
         labels = _build_labels(release, role)
         container = {"name": role, "env": [{"name": key, "value": value} for key, value in environment.items()]}
+        volumes = [{"name": "chain", "configMap": {"name": f"{release}-chain"}}]
         self.sets[name] = {
             "metadata": {"name": name, "labels": labels, "generation": 1},
             "spec": {
                 "replicas": replicas,
                 "selector": {"matchLabels": labels},
                 "serviceName": name,
-                "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
+                "template": {"metadata": {"labels": labels}, "spec": {"containers": [container], "volumes": volumes}},
             },
             "status": {"observedGeneration": 1, "replicas": replicas, "readyReplicas": replicas},
         }
         return self.sets[name]
+
+    def add_group(self, name: str, replicas: int) -> None:
+        """The StatefulSet of an entry of ``trainers.groups``."""
+        group = self.add_set(f"trainer-{name}", replicas)
+        group["metadata"]["labels"] |= {"app.kubernetes.io/component": "trainer", "flobc/group": name}
+
+    def add_chain(self, sizes: list[int]) -> None:
+        """The ConfigMap in which the genesis Job has recorded shards of these sizes."""
+        annotations = {DIVISION: Division(len(sizes), [], sizes).encode()}
+        data = {"shards": str(len(sizes)), "partition": "dirichlet:0.5"}
+        self.config_maps[f"{RELEASE}-chain"] = {"metadata": {"annotations": annotations}, "data": data}
 
     def add_autoscaler(self, name: str, target: str) -> None:
         spec = {"scaleTargetRef": {"kind": "StatefulSet", "name": target}, "maxReplicas": 9}

@@ -5,6 +5,7 @@ genesis:
   invitation: {existingSecret: our-invitation}
 ratio: "3:0"
 trainers: {firstIndex: 4}
+data: {shards: 7}  # as in the owner's release, whose four trainers have the first shards
 ledgers:
   replicas: 0
   external: ["north-flobc-ledger.north.svc:7000"]

@@ -25,8 +25,9 @@ index=$((FLOBC_INDEX * PER_POD))
 last=$((index + PER_POD - 1))
 while [ "$index" -le "$last" ]; do
     own="$data/keys/$role-$index"
-    if [ -e "$keys/$role-$index" ]; then
-        place "$keys/$role-$index" "$own"
+    stored="$keys/$role${GROUP:+-$GROUP}-$index" # a number may pass to a pod of another group, but its key must not
+    if [ -e "$stored" ]; then
+        place "$stored" "$own"
     elif [ ! -e "$own" ]; then
         set -- "$@" "$own"
     fi

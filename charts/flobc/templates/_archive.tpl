@@ -36,10 +36,11 @@
 {{/* The chain's round timeout, in seconds. A round usually ends sooner, but hardly later. */}}
 {{- define "flobc.roundTimeoutSeconds" -}}
 {{- $given := "1min" -}}
-{{- range $place, $option := .Values.chain.options -}}
+{{- $options := include "flobc.chainOptions" . | fromYamlArray -}}
+{{- range $place, $option := $options -}}
 {{- if hasPrefix "--round-timeout=" $option -}}{{- $given = trimPrefix "--round-timeout=" $option -}}{{- end -}}
-{{- if and (eq $option "--round-timeout") (lt (add1 $place | int) (len $.Values.chain.options)) -}}
-{{- $given = index $.Values.chain.options (add1 $place | int) -}}
+{{- if and (eq $option "--round-timeout") (lt (add1 $place | int) (len $options)) -}}
+{{- $given = index $options (add1 $place | int) -}}
 {{- end -}}
 {{- end -}}
 {{- $units := dict "ms" 0.001 "min" 60 "h" 3600 -}}

@@ -3,6 +3,8 @@
 {{- define "flobc.check" -}}
 {{- include "flobc.checkTask" . -}}
 {{- include "flobc.checkParties" . -}}
+{{- include "flobc.checkGroups" . -}}
+{{- include "flobc.checkRules" . -}}
 {{- include "flobc.checkOptions" . -}}
 {{- include "flobc.checkImages" . -}}
 {{- include "flobc.checkPods" . -}}
@@ -22,12 +24,10 @@
 {{- define "flobc.checkTask" -}}
 {{- $values := .Values -}}
 {{- $task := splitList ":" $values.chain.task | first -}}
-{{- $sites := include "flobc.validators" . | int -}}
-{{- if and (include "flobc.hasSites" .) (not (and (eq $values.data.partition "groups") (eq (int $values.data.shards) $sites) (eq (int $values.genesis.founders) $sites))) -}}
-{{- fail (printf "chain.task is %s, whose sites each have a trainer and a validator; set data.partition to groups, and set data.shards, genesis.founders and the numbers of trainers and validators to the number of sites." $values.chain.task) -}}
-{{- end -}}
-{{- if and (eq $task "script") (contains "{count}" $values.chain.task) (not $values.data.parties) (ne (int $values.data.shards) (int $values.genesis.founders)) -}}
-{{- fail "chain.task has {count}, which is data.shards for trainers and genesis.founders for validators; set both to the same number, or validators would score on training data." -}}
+{{- $trainers := mul (include "flobc.trainers" .) $values.trainers.perPod -}}
+{{- $isPartitionedAlike := eq ($values.data.shards | default $trainers | int) ($values.genesis.founders | default $trainers | int) -}}
+{{- if and (eq $task "script") (contains "{count}" $values.chain.task) (not $values.data.parties) (not $isPartitionedAlike) -}}
+{{- fail "chain.task has {count}, which is data.shards for trainers and genesis.founders for validators; omit both or set both to the same number, or validators would score on training data." -}}
 {{- end -}}
 {{- if and (eq $task "data") (not (or $values.data.existingClaim $values.data.parties)) -}}
 {{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (`flobc docs kubernetes`)." $values.chain.task) -}}
@@ -45,6 +45,42 @@
 {{- if not (or (has $task (list "data" "digits" "fashion-mnist" "mnist" "synthetic")) $image $own.extraVolumeMounts) -}}
 {{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does, such as one of flobc ops build-image (`flobc docs task-image`)." $values.chain.task (trimSuffix "s" $role)) -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "flobc.checkRules" -}}
+{{- $known := .Files.Get "files/names.yaml" | fromYaml -}}
+{{- range $key, $flag := include "flobc.ruleFlags" . | fromYaml -}}
+{{- with $given := get $.Values.chain $key -}}
+{{- if regexMatch (printf `(^| )%s([ =]|$)` $flag) (join " " $.Values.chain.options) -}}
+{{- fail (printf "chain.%s is %s, but chain.options contains %s too; omit it there." $key $given $flag) -}}
+{{- end -}}
+{{- if hasKey $known $key -}}
+{{- if not $.Values.genesis.create -}}
+{{- fail (printf "chain.%s has no effect, because genesis.create is false; give %s to flobc ops genesis, and omit the value." $key $flag) -}}
+{{- end -}}
+{{- include "flobc.checkName" (dict "key" (printf "chain.%s" $key) "given" $given "known" (get $known $key) "image" $.Values.image.references.validator) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Refuses a misspelt NAME:OPTION=VALUE. A plug-in is MODULE:OBJECT, or has a plain name if an image of the user's
+     installs it; the genesis Job checks those. Takes key, given, image, and known: the options of each shipped name. */}}
+{{- define "flobc.checkName" -}}
+{{- $parts := splitn ":" 2 .given -}}
+{{- $name := $parts._0 -}}
+{{- $options := $parts._1 | default "" -}}
+{{- if hasKey .known $name -}}
+{{- $allowed := get .known $name -}}
+{{- range splitList "," $options | compact -}}
+{{- $option := splitList "=" . | first -}}
+{{- if not (has $option $allowed) -}}
+{{- fail (printf "%s is %s, but %s has no option %s; %s." $.key $.given $name $option ($allowed | empty | ternary "it takes none" (printf "use %s" (join ", " $allowed)))) -}}
+{{- end -}}
+{{- end -}}
+{{- else if not (or .image (regexMatch `^[^=:]+(:|$)` $options)) -}}
+{{- fail (printf "%s is %s, which does not exist; use one of %s, or your own as module:object." .key $name (keys .known | sortAlpha | join ", ")) -}}
 {{- end -}}
 {{- end -}}
 
@@ -76,7 +112,8 @@
 {{- end -}}
 {{- end -}}
 {{- /* Under bsp a trainer has one update in a round. Trainers outside the release count too, if they can reach Kafka. */ -}}
-{{- $isBsp := or (not (has "--sync" $flags)) (regexMatch `--sync[ =]bsp( |$)` (join " " .Values.chain.options)) -}}
+{{- $sync := include "flobc.chainOptions" . | fromYamlArray | join " " | regexFind `--sync[ =]\S+` -}}
+{{- $isBsp := or (not $sync) (regexMatch `[ =]bsp$` $sync) -}}
 {{- $isAlone := and (eq .Values.kafka.mode "bundled") .Values.networkPolicy.enabled (not .Values.networkPolicy.peers) -}}
 {{- $minimum := include "flobc.wholeOption" (list . "--min-updates") | int64 -}}
 {{- if and $isBsp $isAlone $trainers (lt $trainers $minimum) -}}
@@ -91,7 +128,7 @@
 {{- end -}}
 {{- $timeout := include "flobc.roundTimeoutSeconds" . | int64 -}}
 {{- if and $timeout (ge (int64 .Values.trainers.minIntervalMs) (mul 1000 $timeout)) -}}
-{{- fail (printf "trainers.minIntervalMs is %d, so trainers would miss the round timeout of %d s; lower it, or raise --round-timeout in chain.options." (int64 .Values.trainers.minIntervalMs) $timeout) -}}
+{{- fail (printf "trainers.minIntervalMs is %d, so trainers would miss the round timeout of %d s; lower it, or raise chain.roundTimeout." (int64 .Values.trainers.minIntervalMs) $timeout) -}}
 {{- end -}}
 {{- end -}}
 
@@ -126,6 +163,10 @@
 {{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" "archive" -}}
 {{- $pods = merge $pods (dict "kafka.bundled" $values.kafka.bundled "redis.bundled" $values.redis.bundled) -}}
 {{- $pods = merge $pods (dict "monitoring.bundled.prometheus" $monitoring.prometheus "monitoring.bundled.grafana" $monitoring.grafana) -}}
+{{- range $values.trainers.groups -}}
+{{- $merged := include "flobc.options" (dict "root" $ "role" "trainer" "group" .) | fromYaml -}}
+{{- $_ := set $pods (printf "trainers.groups[%s]" .name) (pick $merged "resources") -}}
+{{- end -}}
 {{- range $key, $pod := $pods -}}
 {{- range $name, $limit := $pod.resources.limits -}}
 {{- $request := get $pod.resources.requests $name -}}
@@ -188,6 +229,10 @@
 {{- $limit := dig "limits" "memory" "" (get $values $role).resources -}}
 {{- $purpose := eq $role "validators" | ternary "for the processes that score (validators.scorers)" "to start" -}}
 {{- include "flobc.checkSize" (list (printf "%s.resources.limits.memory" $role) $limit (printf "%dMi" $needed) $purpose) -}}
+{{- end -}}
+{{- range $values.trainers.groups -}}
+{{- $key := printf "trainers.groups[%s].resources.limits.memory" .name -}}
+{{- include "flobc.checkSize" (list $key (dig "resources" "limits" "memory" "" .) (printf "%dMi" $memoryMi.trainers) "to start") -}}
 {{- end -}}
 {{- include "flobc.checkSize" (list "trainers.storage" $values.trainers.storage "32Mi" "for keys and unsent updates") -}}
 {{- include "flobc.checkSize" (list "validators.storage" $values.validators.storage "128Mi" "for updates and models") -}}
@@ -266,8 +311,8 @@
 {{- end -}}
 
 {{- define "flobc.checkGenesis" -}}
-{{- if and .Values.trainers.dataStorage (ne (int .Values.data.shards) 1) -}}
-{{- fail (printf "data.shards is %d, so each trainer would use only a part of the data on its own volume (trainers.dataStorage); set data.shards to 1." (int .Values.data.shards)) -}}
+{{- if and .Values.trainers.dataStorage (gt (int .Values.data.shards) 1) -}}
+{{- fail (printf "data.shards is %d, so each trainer would use only a part of the data on its own volume (trainers.dataStorage); omit data.shards, or set it to 1." (int .Values.data.shards)) -}}
 {{- end -}}
 {{- $values := .Values -}}
 {{- $validators := include "flobc.validators" . | int -}}
@@ -283,13 +328,13 @@
 {{- if $values.trainers.firstIndex -}}
 {{- fail "trainers.firstIndex is for a release that joins another party's chain, but genesis.create makes founders from trainer-0 on, which would never run; omit it, or set genesis.create to false." -}}
 {{- end -}}
-{{- if and (eq $genesis.admission "allowlist") (gt (mul $trainers (int $values.trainers.perPod) | int) (int $genesis.founders)) -}}
-{{- fail (printf "genesis.founders is %d and genesis.admission is allowlist, so not all %d trainers could join; increase genesis.founders, or set genesis.admission to invite." (int $genesis.founders) (mul $trainers (int $values.trainers.perPod))) -}}
+{{- $invited := $genesis.founders | empty | ternary 0 (sub (mul $trainers $values.trainers.perPod) $genesis.founders) | int -}}
+{{- if and (eq $genesis.admission "allowlist") (gt $invited 0) -}}
+{{- fail (printf "genesis.founders is %d and genesis.admission is allowlist, so not all %d trainers could join; omit genesis.founders, or set genesis.admission to invite." (int $genesis.founders) (mul $trainers $values.trainers.perPod)) -}}
 {{- end -}}
 {{- if and (ne $genesis.admission "invite") (or $genesis.operator.existingSecret $genesis.invitation.existingSecret) -}}
 {{- fail (printf "genesis.admission is %s, which does not use invitations; omit genesis.operator.existingSecret and genesis.invitation.existingSecret." $genesis.admission) -}}
 {{- end -}}
-{{- $invited := sub (mul $trainers (int $values.trainers.perPod)) (int $genesis.founders) | int -}}
 {{- if and (eq $genesis.admission "invite") (not $genesis.invitation.existingSecret) (gt $invited (int $genesis.invitation.maxJoins)) -}}
 {{- fail (printf "genesis.invitation.maxJoins is %d, but %d trainers join with the invitation; set it to %d or more." (int $genesis.invitation.maxJoins) $invited $invited) -}}
 {{- end -}}
@@ -302,6 +347,9 @@
 {{- end -}}
 {{- if and $trainers (eq $genesis.admission "invite") (not $values.trainers.existingKeysSecret) (not $genesis.invitation.existingSecret) -}}
 {{- fail "genesis.invitation.existingSecret is missing, so no trainer could join the existing chain; name the Secret with an invitation, or set trainers.existingKeysSecret to keys of the chain's trainers." -}}
+{{- end -}}
+{{- if and (or $trainers (eq $values.scaling "external")) (not $values.data.shards) (not (include "flobc.trainersOwnData" .)) -}}
+{{- fail (printf "data.shards is missing, but genesis.create is false, so no Job records how the data is divided; set it to %d if these trainers divide their own data, or to the owner's number if they continue at trainers.firstIndex." (mul $trainers $values.trainers.perPod | int | default 1)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -418,14 +466,17 @@
 {{- if .Values.genesis.create -}}
 {{- $name := include "flobc.chainMap" . -}}
 {{- $live := lookup "v1" "ConfigMap" .Release.Namespace $name -}}
-{{- $before := dig "metadata" "annotations" "flobc/options" "" (default dict $live) -}}
-{{- $now := include "flobc.genesisOptions" . | fromYamlArray | join " " -}}
-{{- $changeable := `(--validators \d+ )(--admission \S+).*` -}}
-{{- if and $before (ne (regexReplaceAll $changeable $before "$2") (regexReplaceAll $changeable $now "$2")) -}}
-{{- fail (printf "chain.task, chain.seed, genesis.admission or genesis.founders changed, but they are fixed for the life of a chain: the chain in ConfigMap %s has '%s', and the values say '%s'; restore them, or install another release for another chain." $name $before $now) -}}
+{{- $annotations := dig "metadata" "annotations" dict (default dict $live) -}}
+{{- $fixed := include "flobc.fixedValues" . | fromJson -}}
+{{- range $key, $before := get $annotations "flobc/fixed" | default "{}" | fromJson -}}
+{{- if ne (toJson $before) (toJson (get $fixed $key)) -}}
+{{- fail (printf "%s is %s, but the chain in ConfigMap %s has %s, which is fixed for the life of a chain; restore it, or install another release for a new chain." $key (toJson (get $fixed $key)) $name (toJson $before)) -}}
 {{- end -}}
+{{- end -}}
+{{- $before := get $annotations "flobc/options" -}}
+{{- $now := include "flobc.genesisOptions" . | fromYamlArray | join " " -}}
 {{- if and $before (ne $before $now) .Release.IsInstall -}}
-{{- fail (printf "The chain in ConfigMap %s has '%s', but the values say '%s', and a chain can change only while it runs; install with its validators.replicas and chain.options, then upgrade." $name $before $now) -}}
+{{- fail (printf "The chain in ConfigMap %s has '%s', but the values say '%s', and a chain can change only while it runs; install with its number of validators and its rules, then upgrade." $name $before $now) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

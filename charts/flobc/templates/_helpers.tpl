@@ -13,13 +13,13 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Labels for selectors, which must never change. Takes root, role, and party if the pods belong to one. */}}
+{{/* Labels for selectors, which must never change. Takes root, role, and group if the pods belong to one. */}}
 {{- define "flobc.selector" -}}
 app.kubernetes.io/name: flobc
 app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .role }}
-{{- with .party }}
-flobc/party: {{ .name | quote }}
+{{- with .group }}
+flobc/{{ hasKey . "volume" | ternary "party" "group" }}: {{ .name | quote }}
 {{- end }}
 {{- end -}}
 
@@ -39,7 +39,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- end -}}
 {{- end -}}
 
-{{/* The values of a role. Takes root, role, and party if the pods belong to one; returns YAML. */}}
+{{/* The values of a role. Takes root, role, and group if the pods belong to one; returns YAML. */}}
 {{- define "flobc.options" -}}
 {{- $values := .root.Values -}}
 {{- $all := dict "trainer" $values.trainers "validator" $values.validators "ledger" $values.ledgers -}}
@@ -52,8 +52,12 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- else if has .role (list "check" "scale" "test" "archive") -}}
 {{- $options = merge (eq .role "archive" | ternary (pick $values.archive "serviceAccount") (dict)) $values.jobs -}}
 {{- end -}}
-{{- with (.party).nodeSelector -}}
-{{- $options = mergeOverwrite (deepCopy $options) (dict "nodeSelector" .) -}}
+{{- with .group -}}
+{{- /* A group's values refine those of its role, as a role's refine those for all pods. */ -}}
+{{- $group := deepCopy . -}}
+{{- $options = deepCopy $options -}}
+{{- $_ := set $options "tolerations" (concat $options.tolerations ($group.tolerations | default list)) -}}
+{{- $options = mergeOverwrite $options (pick $group "resources" "nodeSelector" "affinity" "priorityClassName" "runtimeClassName") -}}
 {{- end -}}
 {{- toYaml $options -}}
 {{- end -}}
@@ -69,7 +73,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- if .Values.ratio -}}
 {{- $parts := splitList ":" .Values.ratio -}}
 {{- div (mul (include "flobc.nodes" . | int) (first $parts | int)) (add (first $parts | int) (last $parts | int)) -}}
-{{- else if kindIs "invalid" .Values.trainers.replicas -}}{{ len .Values.data.parties | default 2 }}
+{{- else if kindIs "invalid" .Values.trainers.replicas -}}{{ len .Values.data.parties | default (include "flobc.groupPods" . | int) | default 2 }}
 {{- else -}}{{ int .Values.trainers.replicas }}
 {{- end -}}
 {{- end -}}
@@ -197,21 +201,59 @@ replicas: {{ $live.spec.replicas }}
 {{ include "flobc.name" .root }}-dashboard-{{ base .path | trimSuffix ".json" }}
 {{- end -}}
 
-{{/* Not empty if the task simulates sites, as digits:sites=4 does. */}}
-{{- define "flobc.hasSites" -}}
-{{- regexFind "^(digits|fashion-mnist):.*=" .Values.chain.task -}}
+{{/* chain.trust, chain.sync and chain.roundTimeout as options, followed by chain.options; as a list. */}}
+{{- define "flobc.chainOptions" -}}
+{{- $options := list -}}
+{{- range $key, $flag := include "flobc.ruleFlags" . | fromYaml -}}
+{{- with get $.Values.chain $key -}}
+{{- $options = concat $options (list $flag .) -}}
+{{- end -}}
+{{- end -}}
+{{- concat $options .Values.chain.options | toYaml -}}
 {{- end -}}
 
-{{/* The options of `flobc ops genesis`, as a list. */}}
+{{- define "flobc.ruleFlags" -}}
+trust: --trust
+sync: --sync
+roundTimeout: --round-timeout
+{{- end -}}
+
+{{/* The options of `flobc ops genesis`, as a list. The genesis Job adds those for the trainers of the install. */}}
 {{- define "flobc.genesisOptions" -}}
 {{- $options := list "--task" .Values.chain.task "--seed" (.Values.chain.seed | int64 | toString) -}}
-{{- $options = concat $options (list "--trainers" (.Values.genesis.founders | toString)) -}}
 {{- $options = concat $options (list "--validators" (include "flobc.validators" .)) -}}
-{{- $options = concat $options (list "--admission" .Values.genesis.admission) .Values.chain.options -}}
+{{- $options = concat $options (list "--admission" .Values.genesis.admission) (include "flobc.chainOptions" . | fromYamlArray) -}}
 {{- if .Values.chain.secureAggregation -}}
 {{- $options = append $options "--secure-aggregation" -}}
 {{- end -}}
 {{- toYaml $options -}}
+{{- end -}}
+
+{{/* The values that are fixed for the life of a chain, as JSON. A change of perPod would move founders' keys to other
+     pods, which could then sign beside the old ones. */}}
+{{- define "flobc.fixedValues" -}}
+{{- $values := .Values -}}
+{{- $fixed := dict "chain.task" $values.chain.task "chain.seed" ($values.chain.seed | int64 | toString) "data.partition" $values.data.partition -}}
+{{- $fixed = set $fixed "genesis.admission" $values.genesis.admission -}}
+{{- $fixed = set $fixed "genesis.founders" $values.genesis.founders -}}
+{{- set $fixed "trainers.perPod" $values.trainers.perPod | toJson -}}
+{{- end -}}
+
+{{/* What the Jobs must know beside the options, as JSON (flobc/ops/k8s_jobs/release_values.py). */}}
+{{- define "flobc.jobValues" -}}
+{{- $sets := list -}}
+{{- range include "flobc.statefulSets" (dict "root" . "role" "trainer") | fromYamlArray -}}
+{{- $set := pick . "name" "first" "count" -}}
+{{- $sets = append $sets (merge $set (dict "group" (include "flobc.groupName" .) "attack" (.group.attack | default ""))) -}}
+{{- end -}}
+{{- $validators := list -}}
+{{- range $set := include "flobc.statefulSets" (dict "root" . "role" "validator") | fromYamlArray -}}
+{{- range until (int $set.count) -}}
+{{- $validators = append $validators (printf "%s-%d" $set.name (add $set.first .)) -}}
+{{- end -}}
+{{- end -}}
+{{- $hasData := include "flobc.jobHasData" . | empty | not -}}
+{{- dict "fixed" (include "flobc.fixedValues" . | fromJson) "shards" .Values.data.shards "hasData" $hasData "trainerSets" $sets "validators" $validators | toJson -}}
 {{- end -}}
 
 {{/* A Kubernetes quantity as a number of bytes or cores. */}}

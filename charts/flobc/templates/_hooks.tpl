@@ -69,7 +69,7 @@ rules:
 {{- $needed := dict "ServiceAccount" (list $values.serviceAccount.name) "PriorityClass" (list $values.priorityClassName $values.validators.priorityClassName) -}}
 {{- if $values.genesis.create -}}
 {{- $secrets = concat $secrets (list $values.trainers.existingKeysSecret $values.validators.existingKeysSecret $values.genesis.operator.existingSecret) -}}
-{{- $volume := first (include "flobc.dataVolume" (dict "root" . "party" (first $values.data.parties)) | fromYamlArray) -}}
+{{- $volume := first (include "flobc.dataVolume" (dict "root" . "group" (first $values.data.parties)) | fromYamlArray) -}}
 {{- $_ := set $needed "PersistentVolumeClaim" (list (($volume).persistentVolumeClaim).claimName) -}}
 {{- end -}}
 {{- $hooks := include "flobc.hookRoles" . | fromYaml -}}

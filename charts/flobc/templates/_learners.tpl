@@ -1,4 +1,4 @@
-{{/* Templates for both trainers and validators. All take root, role and party. */}}
+{{/* Templates for both trainers and validators. All take root, role and group. */}}
 
 {{/* The GPUs in a role's resources: names of whole GPUs, shared ones, and parts of one (MIG). Nothing if there are none. */}}
 {{- define "flobc.gpus" -}}
@@ -10,11 +10,14 @@
 {{/* Settings. None depends on a number of pods, so that scaling restarts no pod. */}}
 {{- define "flobc.learnerSettings" -}}
 {{ include "flobc.indexVariable" . }}
+- name: FLOBC_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
 {{ include "flobc.settings" . }}
 - {name: FLOBC_GENESIS, value: /data/genesis}
 - {name: FLOBC_DATA, value: /data}
 - {name: FLOBC_REUSE_SHARDS, value: "true"}
-- {name: FLOBC_PARTITION, value: {{ .root.Values.data.partition | quote }}}
+{{- $partition := .root.Values.data.partition | default (include "flobc.trainersOwnData" .root | empty | ternary "" "iid") }}
+{{ include "flobc.divisionSetting" (dict "root" .root "name" "FLOBC_PARTITION" "value" $partition "key" "partition") }}
 - {name: FLOBC_ROUNDS, value: {{ .root.Values.rounds | int64 | quote }}}
 - {name: FLOBC_KEEP_UPDATES, value: {{ .root.Values.kafka.keepUpdates | quote }}}
 - {name: FLOBC_SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}
@@ -30,18 +33,18 @@
 {{- if and (include "flobc.hasData" .) (not (has "FLOBC_DATA_SETS" $given)) }}
 - {name: FLOBC_DATA_SETS, value: /data-sets}
 {{- end }}
+{{- if eq .role "validator" }}
 {{- /* A party's validator scores on all of its validation data. A Flower app selects its data itself. */}}
-{{- if and .party (eq .role "validator") (not (hasPrefix "flower:" .root.Values.chain.task)) (not (has "FLOBC_VALIDATOR_PARTITION" $given)) }}
-- {name: FLOBC_VALIDATOR_PARTITION, value: shared}
-{{- else if and (include "flobc.hasSites" .root) (eq .role "validator") (not (has "FLOBC_VALIDATOR_PARTITION" $given)) }}
-- {name: FLOBC_VALIDATOR_PARTITION, value: sites}
+{{- $isShared := and (.group).volume (not (hasPrefix "flower:" .root.Values.chain.task)) }}
+{{ include "flobc.divisionSetting" (dict "root" .root "name" "FLOBC_VALIDATOR_PARTITION" "value" ($isShared | empty | ternary "" "shared") "key" "validator-partition") }}
 {{- end }}
 {{- with $options.extraEnv }}
 {{ toYaml . }}
 {{- end }}
 {{- end -}}
 
-{{/* Copies the node's own key and the genesis to its volume, so that the service never has access to other keys. */}}
+{{/* Copies the node's own key and the genesis to its volume, so that the service never has access to other keys.
+     Also takes groupName, for a pod of trainers.groups. */}}
 {{- define "flobc.enrol" -}}
 {{- $options := include "flobc.options" . | fromYaml -}}
 - name: enrol
@@ -51,6 +54,9 @@
   env:
     {{- include "flobc.indexVariable" . | nindent 4 }}
     - {name: PER_POD, value: {{ eq .role "trainer" | ternary .root.Values.trainers.perPod 1 | quote }}}
+    {{- with .groupName }}
+    - {name: GROUP, value: {{ . | quote }}}
+    {{- end }}
     {{- if eq .role "validator" }}
     - {name: SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}
     - {name: OMP_NUM_THREADS, value: "1"}

@@ -67,14 +67,16 @@ topologySpreadConstraints:
 {{- end -}}
 
 {{/* The command of a service; a task's image contains two programs. For development, a shell starts the service again
-     after skaffold's hook has ended it, because Kubernetes waits longer before each restart of a container. */}}
+     after skaffold's hook has ended it, because Kubernetes waits longer before each restart of a container.
+     Takes root and role, and optionally another program. */}}
 {{- define "flobc.codeCommand" -}}
+{{- $program := .program | default (printf "flobc_%s" .role) -}}
 {{- if .root.Values.development -}}
 {{- $stop := "trap 'kill $!; wait; exit' TERM" -}}
-{{- $loop := printf "while :; do python -m flobc_%s & echo $! >/tmp/service.pid; wait; sleep 1; done" .role -}}
+{{- $loop := printf "while :; do python -m %s & echo $! >/tmp/service.pid; wait; sleep 1; done" $program -}}
 [sh, -c, {{ printf "%s; %s" $stop $loop | quote }}]
 {{- else -}}
-[python, -m, flobc_{{ .role }}]
+[python, -m, {{ $program }}]
 {{- end -}}
 {{- end -}}
 

@@ -44,6 +44,9 @@ spec:
             - {name: FLOBC_GENESIS, value: /chain/genesis}
             - {name: FLOBC_LEDGERS, value: {{ include "flobc.ledgerAddresses" . | quote }}}
             - {name: FLOBC_ROUNDS, value: {{ .Values.rounds | int64 | quote }}}
+            {{- with include "flobc.experiment" . }}
+            - {name: FLOBC_EXPERIMENT, value: {{ . | quote }}}
+            {{- end }}
             - {name: FLOBC_LISTEN, value: "[::]:8080"}
             - {name: FLOBC_METRICS, value: "[::]:9100"}
             - {name: FLOBC_DATA, value: /tmp/index} # survives a restart of the container

@@ -6,7 +6,7 @@
 - apiGroups: [""]
   resources: [configmaps]
   resourceNames: [{{ include "flobc.chainMap" .root | quote }}]
-  verbs: [get]
+  verbs: [get, patch] # only its annotations can change
 - apiGroups: [""]
   resources: [secrets]
   resourceNames:
@@ -32,7 +32,7 @@
 {{- end -}}
 {{- /* Some tasks need examples to build their model. Once the chain exists, a running pod may hold the volume. */ -}}
 {{- $party := first .Values.data.parties -}}
-{{- $data := include "flobc.dataVolume" (dict "root" . "party" $party) -}}
+{{- $data := include "flobc.dataVolume" (dict "root" . "group" $party) -}}
 {{- if and $party (lookup "v1" "ConfigMap" .Release.Namespace $chain) -}}{{- $data = "" -}}{{- end -}}
 {{- include "flobc.hookAccount" (merge (dict "rules" (include "flobc.genesisRules" (dict "root" . "creates" $creates))) $ids) }}
 ---
@@ -46,7 +46,7 @@ spec:
   {{- include "flobc.job" . | nindent 2 }}
   podFailurePolicy: {{- include "flobc.refusal" "genesis" | nindent 4 }}
   template:
-    {{- include "flobc.pod" (merge (dict "party" $party "token" true "sidecar" "none") $ids) | nindent 4 }}
+    {{- include "flobc.pod" (merge (dict "group" $party "token" true "sidecar" "none") $ids) | nindent 4 }}
       restartPolicy: Never
       containers:
         - name: genesis
@@ -56,6 +56,7 @@ spec:
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}
+            - {name: VALUES, value: {{ include "flobc.jobValues" . | quote }}}
             - {name: ROUNDS, value: {{ .Values.rounds | int64 | quote }}}
             - {name: TRAINER_KEYS, value: {{ include "flobc.trainerKeys" . | quote }}}
             - {name: VALIDATOR_KEYS, value: {{ $keys | quote }}}
@@ -80,7 +81,14 @@ spec:
             {{- end }}
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
           {{- /* A script runs up to its loop to build the first model, so it needs a validator's memory and GPUs. */}}
-          resources: {{- toYaml (hasPrefix "script:" .Values.chain.task | ternary .Values.validators .Values.genesis).resources | nindent 12 }}
+          {{- $resources := deepCopy (hasPrefix "script:" .Values.chain.task | ternary .Values.validators .Values.genesis).resources }}
+          {{- /* The Job loads the data of a claim as a trainer does, so it may need as much memory. */}}
+          {{- $limit := dig "limits" "memory" "" $resources }}
+          {{- $trainerLimit := dig "limits" "memory" "" .Values.trainers.resources }}
+          {{- if and .Values.data.existingClaim $limit $trainerLimit (lt (include "flobc.amount" $limit | float64) (include "flobc.amount" $trainerLimit | float64)) }}
+          {{- $_ := set $resources.limits "memory" $trainerLimit }}
+          {{- end }}
+          resources: {{- toYaml $resources | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             {{- if $data }}

@@ -50,6 +50,7 @@ spec:
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ include "flobc.chainMap" . | quote }}}
+            - {name: VALUES, value: {{ include "flobc.jobValues" . | quote }}}
             - {name: VALIDATOR_KEYS, value: {{ include "flobc.validatorKeys" . | quote }}}
             {{- with .Values.validators.existingKeysSecret }}
             - {name: PROVIDED, value: {{ . | quote }}}

@@ -13,7 +13,7 @@ spec:
   ports:
     - {name: metrics, port: 9100, targetPort: metrics}
 {{- range $set := include "flobc.statefulSets" $ids | fromYamlArray }}
-{{- $ids := dict "root" $ "role" "trainer" "party" $set.party }}
+{{- $ids := dict "root" $ "role" "trainer" "group" $set.group }}
 {{- with $ }}
 ---
 apiVersion: apps/v1
@@ -24,7 +24,7 @@ metadata:
   annotations: {{- include "flobc.fixedAnnotation" . | nindent 4 }}
 spec:
   serviceName: {{ $name | quote }}
-  {{- with include "flobc.replicas" (dict "root" . "kind" "StatefulSet" "name" $set.name "count" (int $set.count) "keep" (eq .Values.scaling "external")) }}
+  {{- with include "flobc.replicas" (dict "root" . "kind" "StatefulSet" "name" $set.name "count" (int $set.count) "keep" (and $set.isRest (eq .Values.scaling "external"))) }}
   {{ . }}
   {{- end }}
   {{- with int $set.first }}
@@ -41,26 +41,34 @@ spec:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
     {{- include "flobc.pod" $ids | nindent 4 }}
-      {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
+      {{- include "flobc.spread" (omit $ids "group") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       shareProcessNamespace: true # as process 1, a program that still starts would miss SIGTERM, and be killed later
       initContainers:
-        {{- include "flobc.enrol" $ids | nindent 8 }}
+        {{- include "flobc.enrol" (merge (dict "groupName" (include "flobc.groupName" $set)) $ids) | nindent 8 }}
         {{- include "flobc.codeContainer" $ids | nindent 8 }}
       containers:
         - name: trainer
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: {{ include "flobc.codeCommand" $ids }}
+          {{- $isExperiment := include "flobc.describeExperiment" $set.group }}
+          command: {{ include "flobc.codeCommand" (merge (dict "program" (and $isExperiment "flobc.ops.experimental_trainer")) $ids) }}
           env:
-            {{- include "flobc.learnerSettings" (dict "root" . "role" "trainer" "party" $set.party) | nindent 12 }}
-            - {name: FLOBC_SHARDS, value: {{ (empty $set.party | ternary .Values.data.shards 1) | quote }}}
+            {{- include "flobc.learnerSettings" $ids | nindent 12 }}
+            {{- $shards := include "flobc.trainersOwnData" . | empty | ternary .Values.data.shards 1 | int }}
+            {{- include "flobc.divisionSetting" (dict "root" . "name" "FLOBC_SHARDS" "value" $shards "key" "shards") | nindent 12 }}
             - {name: FLOBC_KEY, value: "/data/keys/trainer-{index}"}
             - {name: FLOBC_TRAINERS_PER_PROCESS, value: {{ .Values.trainers.perPod | quote }}}
             - {name: FLOBC_MIN_INTERVAL_MS, value: {{ .Values.trainers.minIntervalMs | int64 | quote }}}
             - {name: FLOBC_LEDGERS, value: {{ include "flobc.ledgerAddresses" . | quote }}}
             {{- if eq .Values.genesis.admission "invite" }}
             - {name: FLOBC_INVITATION, value: /data/invitation}
+            {{- end }}
+            {{- with $set.group.attack }}
+            - {name: FLOBC_ATTACKS, value: {{ list . | toJson | quote }}}
+            {{- end }}
+            {{- with $set.group.slowdown }}
+            - {name: FLOBC_SLOWDOWNS, value: {{ toString . | list | toJson | quote }}}
             {{- end }}
           ports:
             - {name: metrics, containerPort: 9100}
@@ -80,7 +88,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           securityContext: {{- toYaml $.Values.containerSecurityContext | nindent 12 }}
-          resources: {{- toYaml .Values.trainers.resources | nindent 12 }}
+          resources: {{- toYaml (include "flobc.options" $ids | fromYaml).resources | nindent 12 }}
           volumeMounts: {{- include "flobc.learnerMounts" $ids | nindent 12 }}
       volumes: {{- include "flobc.learnerVolumes" $ids | nindent 8 }}
   volumeClaimTemplates: {{- include "flobc.learnerClaims" $ids | nindent 4 }}

@@ -15,7 +15,7 @@ spec:
     - {name: grpc, port: 7000, targetPort: grpc}
     - {name: metrics, port: 9100, targetPort: metrics}
 {{- range $set := include "flobc.statefulSets" $ids | fromYamlArray }}
-{{- $ids := dict "root" $ "role" "validator" "party" $set.party }}
+{{- $ids := dict "root" $ "role" "validator" "group" $set.group }}
 {{- with $ }}
 ---
 apiVersion: apps/v1
@@ -36,7 +36,7 @@ spec:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
     {{- include "flobc.pod" $ids | nindent 4 }}
-      {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
+      {{- include "flobc.spread" (omit $ids "group") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       shareProcessNamespace: true # as process 1, a program that still starts would miss SIGTERM, and be killed later
       initContainers:
@@ -48,7 +48,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: {{ include "flobc.codeCommand" $ids }}
           env:
-            {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "party" $set.party) | nindent 12 }}
+            {{- include "flobc.learnerSettings" $ids | nindent 12 }}
             - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
             - {name: FLOBC_VALIDATORS, value: "file:/addresses/validators"}
             - {name: FLOBC_SCORERS, value: {{ .Values.validators.scorers | quote }}}

@@ -24,6 +24,8 @@ from flobc.errors import FlobcError, TransientError, UsageError
 
 TIMEOUT_S = 15.0
 RETRY_S = 2.0
+PARTY = "flobc/party"
+GROUP = "flobc/group"
 INSTANCE = "app.kubernetes.io/instance"
 COMPONENT = "app.kubernetes.io/component"
 """The labels on all objects of the chart: the release and the role."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -14,6 +14,7 @@ from kubernetes.stream import stream
 from flobc.adapters.kubernetes.client import (
     COMPONENT,
     INSTANCE,
+    PARTY,
     RELEASE_RIGHTS,
     RETRY_S,
     TIMEOUT_S,
@@ -36,13 +37,23 @@ _SITE_CHART = "flobc-site"
 
 @dataclass(frozen=True)
 class Workload:
-    """A StatefulSet or Deployment, with the literal variables of its main container."""
+    """A StatefulSet or Deployment.
+
+    Attributes:
+        environment: The literal variables of its main container.
+        config_maps: The ConfigMap of each volume that is one, by the volume's name.
+        claims: The names of the volumes of which each pod has its own.
+        party: The party whose data its pods have, if the release has ``data.parties``.
+    """
 
     name: str
     role: str
     wanted: int
     ready: int
     environment: Mapping[str, str]
+    config_maps: Mapping[str, str] = field(default_factory=dict)
+    claims: tuple[str, ...] = ()
+    party: str | None = None
 
 
 @dataclass(frozen=True)
@@ -54,6 +65,19 @@ class Pod:
     is_running: bool
     is_ready: bool
     problem: str | None
+
+    @property
+    def index(self) -> int:
+        """The number of a pod of a StatefulSet."""
+        return int(self.name.rpartition("-")[2])
+
+
+@dataclass(frozen=True)
+class ConfigMap:
+    """The text entries and the annotations of a ConfigMap."""
+
+    data: Mapping[str, str]
+    annotations: Mapping[str, str]
 
 
 @dataclass(frozen=True)
@@ -89,16 +113,13 @@ class Release:
 
     def list_workloads(self) -> list[Workload]:
         """Return the StatefulSets and Deployments."""
-        return [
-            Workload(
-                each.metadata.name,
-                each.metadata.labels[COMPONENT],
-                each.spec.replicas,
-                each.status.ready_replicas or 0,
-                {item.name: item.value for item in each.spec.template.spec.containers[0].env or () if item.value},
-            )
-            for each in self._list_workloads()
-        ]
+        return [_read_workload(each) for each in self._list_workloads()]
+
+    def read_config_map(self, name: str) -> ConfigMap:
+        """Return a ConfigMap of the release's namespace."""
+        with in_our_words(f"read the ConfigMap {name}", RELEASE_RIGHTS):
+            found = self.cluster.core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
+        return ConfigMap(found.data or {}, found.metadata.annotations or {})
 
     def list_pods(self) -> list[Pod]:
         """Return the pods, also those of Jobs and tests."""
@@ -175,6 +196,21 @@ class Release:
         with in_our_words(f"list the {kind} of {self.namespace}", RELEASE_RIGHTS):
             found = request(self.namespace, label_selector=f"{INSTANCE}={self.name}", _request_timeout=TIMEOUT_S)
         return [each for each in found.items if each.metadata.labels.get(_CHART) in ("flobc", _SITE_CHART)]
+
+
+def _read_workload(workload: Any) -> Workload:
+    pod = workload.spec.template.spec
+    claims = getattr(workload.spec, "volume_claim_templates", None) or ()  # a Deployment has none
+    return Workload(
+        workload.metadata.name,
+        workload.metadata.labels[COMPONENT],
+        workload.spec.replicas,
+        workload.status.ready_replicas or 0,
+        environment={item.name: item.value for item in pod.containers[0].env or () if item.value},
+        config_maps={volume.name: volume.config_map.name for volume in pod.volumes or () if volume.config_map},
+        claims=tuple(claim.metadata.name for claim in claims),
+        party=workload.metadata.labels.get(PARTY),
+    )
 
 
 def _read_pod(pod: Any) -> Pod:

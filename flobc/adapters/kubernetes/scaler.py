@@ -11,19 +11,20 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, TIMEOUT_S, Cluster, in_our_words
+from flobc.adapters.kubernetes.client import COMPONENT, GROUP, INSTANCE, PARTY, TIMEOUT_S, Cluster, in_our_words
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
 from flobc.protocol.params import MAX_VALIDATORS
 
-_PARTY = "flobc/party"
+_NO_GROUP = "default"
+"""The value of the label ``flobc/group`` for trainers outside ``trainers.groups``."""
 
 
 class KubernetesScaler:
     """Scales a release's trainers through ``/scale``, as ``kubectl scale`` does, unless an autoscaler manages them.
 
     Another number of validators is a change of the chain, which needs ``helm``. The chart's labels identify the
-    StatefulSet of each role.
+    StatefulSet of each role. Numbers of trainers include those of ``trainers.groups``, which keep their size.
     """
 
     def __init__(self, cluster: Cluster, namespace: str, release: str, helm: HelmRelease | None = None) -> None:
@@ -34,11 +35,11 @@ class KubernetesScaler:
 
     def get_replicas(self, role: ScaledRole) -> int:
         """Return the desired number of nodes. **Raises** UsageError when the release does not exist."""
-        return _count_nodes(self._find(role))
+        return self._find(role).nodes
 
     def count_nodes_per_pod(self, role: ScaledRole) -> int:
         """Return how many nodes each pod runs. **Raises** UsageError when the release does not exist."""
-        return _count_nodes_per_pod(self._find(role))
+        return self._find(role).nodes_per_pod
 
     def validate_replicas(self, role: ScaledRole, replicas: int) -> None:
         """Check that this number of nodes is possible, and that no autoscaler would change it again.
@@ -47,11 +48,17 @@ class KubernetesScaler:
         """
         if replicas < 0:
             raise UsageError(f"The number of {role}s cannot be {replicas}; give 0 or more.")
-        workload = self._find(role)
-        if replicas == _count_nodes(workload):
+        found = self._find(role)
+        if replicas == found.nodes:
             return
-        name = workload.metadata.name
-        together = _count_nodes_per_pod(workload)
+
+        name = found.scaled.metadata.name
+        together = found.nodes_per_pod
+        if replicas < found.group_pods * together:
+            raise UsageError(
+                f"The groups of release {self._release} have {found.group_pods * together} {role}s, so {replicas} are "
+                "not possible; change trainers.groups with helm upgrade."
+            )
         if replicas % together:
             raise UsageError(
                 f"Each pod of {name} runs {together} {role}s (trainers.perPod), so {replicas} are not possible; give a "
@@ -82,38 +89,40 @@ class KubernetesScaler:
         **Raises** UsageError, TransientError.
         """
         self.validate_replicas(role, replicas)
-        workload = self._find(role)
-        if replicas == _count_nodes(workload):
+        found = self._find(role)
+        if replicas == found.nodes:
             return
         if role == "validator":
-            self._require_helm().set_counts(self._find("trainer").spec.replicas, replicas)
+            self._require_helm().set_counts(self._find("trainer").pods, replicas)
             return
-        pods = replicas // _count_nodes_per_pod(workload)
-        with in_our_words(f"scale {workload.metadata.name}"):
+
+        name = found.scaled.metadata.name
+        pods = replicas // found.nodes_per_pod - found.group_pods
+        with in_our_words(f"scale {name}"):
             self._cluster.apps.patch_namespaced_stateful_set_scale(
-                workload.metadata.name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
+                name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
             )
 
     def is_ready(self, role: ScaledRole) -> bool:
         """Return whether exactly the desired pods exist and all are ready. **Raises** TransientError."""
-        workload = self._find(role)
-        status = workload.status
-        wanted = workload.spec.replicas
-        seen = (status.observed_generation or 0) >= (workload.metadata.generation or 0)
-        return bool(seen and (status.replicas or 0) == wanted and (status.ready_replicas or 0) == wanted)
+        found = self._find(role)
+        return all(_is_ready(workload) for workload in (found.scaled, *found.groups))
 
-    def _find(self, role: ScaledRole) -> Any:
+    def _find(self, role: ScaledRole) -> _StatefulSets:
         with in_our_words(f"list the StatefulSets of {self._namespace}"):
             listed = self._cluster.apps.list_namespaced_stateful_set(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={role}",
                 _request_timeout=TIMEOUT_S,
             ).items
-        if any(_PARTY in each.metadata.labels for each in listed):
+        if any(PARTY in each.metadata.labels for each in listed):
             raise UsageError(
                 f"Each {role} of release {self._release} has the data of a party, so the number cannot be scaled; "
                 "change data.parties with helm upgrade."
             )
+
+        groups = [each for each in listed if each.metadata.labels.get(GROUP, _NO_GROUP) != _NO_GROUP]
+        listed = [each for each in listed if each not in groups]
         if len(listed) != 1:
             raise UsageError(
                 f"There is no release {self._release} with {role}s in namespace {self._namespace}; see: helm list "
@@ -122,7 +131,7 @@ class KubernetesScaler:
                 else f"Release {self._release} has {len(listed)} StatefulSets of {role}s in namespace "
                 f"{self._namespace}, but needs exactly one; do two installations have the same name?"
             )
-        return listed[0]
+        return _StatefulSets(listed[0], groups)
 
     def _find_autoscaler(self, name: str) -> str | None:
         with in_our_words(f"list the autoscalers of {self._namespace}"):
@@ -136,13 +145,36 @@ class KubernetesScaler:
         return None
 
 
-def _count_nodes_per_pod(workload: Any) -> int:
-    settings = {item.name: item.value for item in workload.spec.template.spec.containers[0].env or ()}
-    return int(settings.get("FLOBC_TRAINERS_PER_PROCESS", 1))
+@dataclass(frozen=True)
+class _StatefulSets:
+    """The StatefulSets of a role, as Kubernetes lists them: the one that is scaled, and those of groups."""
+
+    scaled: Any
+    groups: list[Any]
+
+    @property
+    def nodes_per_pod(self) -> int:
+        settings = {item.name: item.value for item in self.scaled.spec.template.spec.containers[0].env or ()}
+        return int(settings.get("FLOBC_TRAINERS_PER_PROCESS", 1))
+
+    @property
+    def group_pods(self) -> int:
+        return sum(int(group.spec.replicas) for group in self.groups)
+
+    @property
+    def pods(self) -> int:
+        return int(self.scaled.spec.replicas) + self.group_pods
+
+    @property
+    def nodes(self) -> int:
+        return self.pods * self.nodes_per_pod
 
 
-def _count_nodes(workload: Any) -> int:
-    return int(workload.spec.replicas) * _count_nodes_per_pod(workload)
+def _is_ready(workload: Any) -> bool:
+    status = workload.status
+    wanted = workload.spec.replicas
+    seen = (status.observed_generation or 0) >= (workload.metadata.generation or 0)
+    return bool(seen and (status.replicas or 0) == wanted and (status.ready_replicas or 0) == wanted)
 
 
 _NANO = 1e-9

@@ -25,6 +25,7 @@ from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.model_report import print_site_measurements
 from flobc.cli.output import Console, describe_fields, describe_test
+from flobc.cli.training_data import find_coverage
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.erasure import count_forgetting
@@ -66,6 +67,9 @@ def status(location: ChainLocation, console: Console) -> None:
     shown = [*show_members(annotations), *facts.items(), *describe_fields(data), ("traffic", traffic)]
     shown += [(store, show_record(record)) for store, record in records.items()]
     shown.append(("updates", readers))
+    if (coverage := find_coverage(path, location.release)) is not None:
+        shown.append(("training data", coverage.describe()))
+        data["training_data"] = asdict(coverage)
     first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
     notices, table = review_blocks(reader, annotations)

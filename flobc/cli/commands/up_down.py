@@ -23,7 +23,7 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import system_option
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.value_types import whole
+from flobc.config.value_types import text, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.extras import has_extra
 from flobc.ops.local.system import create_system, start_system, stop_system
@@ -67,6 +67,14 @@ _REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != 
 @flag("--traces", "write traces to DIR/traces; services that already run are not affected", section=_SERVICES)
 @option("--keep-blocks", whole(1), "keep only this many of the newest blocks (default: all)", section=_SERVICES)
 @flag("--forget-updates", "let Kafka delete old updates; old models can then not be recomputed", section=_SERVICES)
+@option(
+    "--slowdown",
+    text("a slowdown such as 4@0.25", metavar="SPEC"),
+    "let a share of the trainers take FACTOR times as long, FACTOR@SHARE, such as 4@0.25 or 4@[0,3]; repeatable",
+    "slowdowns",
+    multiple=True,
+    section="attacks",
+)
 @parameter_options((*SERVICE_PARAMETERS, PARAMETERS["attack"]))
 @own_data_options
 def up(
@@ -78,6 +86,7 @@ def up(
     traces: bool,
     keep_blocks: int | None,
     forget_updates: bool,
+    slowdowns: tuple[str, ...],
     given: Given,
     own: OwnData,
     console: Console,
@@ -92,10 +101,10 @@ def up(
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}
     if is_run_directory(root):
-        require_same(root, given, ledgers, together, keep_blocks, forget_updates=forget_updates)
+        require_same(root, given, ledgers, together, keep_blocks, forget_updates=forget_updates, slowdowns=slowdowns)
         mark_own(root)
     else:
-        create_system(root, *resolve(given, purpose="system"), ledgers or 1)
+        create_system(root, *resolve(given, purpose="system"), ledgers or 1, slowdowns)
     try:
         plan = start_system(
             root,
@@ -107,6 +116,7 @@ def up(
             keep_updates=not forget_updates,
             keep_blocks=keep_blocks or 0,
             rounds=rounds,
+            slowdowns=slowdowns,
         )
     except KeyboardInterrupt:
         if is_system_directory(root):
@@ -136,6 +146,7 @@ def require_same(
     keep_blocks: int | None,
     *,
     forget_updates: bool,
+    slowdowns: tuple[str, ...],
 ) -> None:
     """Check that a stored system has the requested settings. **Raises** UsageError."""
     if not (root / "nodes").is_dir():
@@ -162,6 +173,11 @@ def require_same(
         raise UsageError(f"The system in {root} keeps {plan.keep_blocks or 'all'} blocks; leave --keep-blocks out.")
     if forget_updates and plan.keeps_updates:
         raise UsageError(f"The system in {root} keeps its updates; leave --forget-updates out.")
+    if slowdowns not in ((), plan.slowdowns):
+        stored = " ".join(plan.slowdowns) or "none"
+        raise UsageError(
+            f"The system in {root} has --slowdown {stored}; leave --slowdown out, or choose another --dir."
+        )
 
 
 def read_configuration(root: Path, given: Given) -> Configuration | None:

@@ -78,9 +78,13 @@ class NamespaceClient:
         entries: Mapping[str, bytes],
         annotations: Mapping[str, str] | None = None,
         *,
+        texts: Mapping[str, str] | None = None,
         immutable: bool = True,
     ) -> None:
-        """Store a new object with the release's labels. It outlives the release."""
+        """Store a new object with the release's labels. It outlives the release.
+
+        ``texts`` are further entries of a ConfigMap. A pod's variables can refer only to these.
+        """
         labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
         labels |= json.loads(os.environ.get("COMMON_LABELS", "{}"))
         body = {
@@ -90,6 +94,8 @@ class NamespaceClient:
             "binaryData" if kind == "configmaps" else "data": _encode(entries),
             "immutable": immutable,
         }
+        if texts:
+            body["data"] = texts
         self._ask("POST", f"api/v1/namespaces/{self._namespace}/{kind}", body)
         print(f"stored {kind[:-1]} {name}")
 

@@ -2,71 +2,196 @@
 
 Every step is idempotent and reuses stored keys. All pods wait for the ConfigMap with the genesis, so it is stored last.
 If OPERATOR_KEY is set, new trainers need an invitation to join, and the Job stores one.
+
+The ConfigMap also says how the data is divided: into one shard for each trainer of the install, by the partition that
+``flobc run`` would choose. Pods read these settings there, so a later scaling moves no example and restarts no pod.
 """
 
 from __future__ import annotations
 
+import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.invitations import create_invitation, load_invitation
-from flobc.chain.run_directory import load_genesis
+from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.directories import get_data_directory
+from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import TransientError, UsageError
+from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.task_code import validate_same_code
-from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
+from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient, StoredObject
+from flobc.ops.k8s_jobs.data_division import divide_data
+from flobc.ops.k8s_jobs.release_values import FIXED, ReleaseValues, read_release_values
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
+from flobc.ops.release_data import DIVISION, read_division
 from flobc.preparation.data_shards import find_source
 from flobc.preparation.genesis_builder import compute_first_model
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 
-ROLES = ("trainer", "validator")
 OPTIONS = "flobc/options"
 ROUNDS = "flobc/rounds"
-"""Annotations of the chain's ConfigMap: the options that are in force, and the height at which training ends."""
-_CHANGEABLE = re.compile(r"--validators \d+ (--admission \S+).*")
+FIRST_OPTIONS = "flobc/first-options"
+"""Annotations of the chain's ConfigMap: the options that are in force, the height at which training ends, and the
+options that this Job added for the trainers of the install."""
+_DIVISION_SETTINGS = ("shards", "partition", "validator-partition")
 
 
 def publish_genesis(options: Sequence[str]) -> None:
-    """Create and store the chain unless it exists. ``options`` are passed to ``flobc ops genesis``.
+    """Create and store the chain, or check that an existing one can continue with the release's values.
 
-    **Raises** FlobcError.
+    Args:
+        options: The options of ``flobc ops genesis``, except those for trainers and data.
+
+    Raises:
+        FlobcError: If the values are refused, or Kubernetes fails.
     """
     client = NamespaceClient()
-    chain = os.environ["CHAIN"]
-    config_map = client.find("configmaps", chain)
-    if config_map is not None:
-        require_same_chain(chain, config_map.annotations.get(OPTIONS), options)
-        stored = require_supported(config_map.entries["genesis"], chain)
-        validate_same_code(stored.task, stored.code)  # before any pod is replaced
-        print("the chain exists already")
+    values = read_release_values()
+    chain = client.find("configmaps", os.environ["CHAIN"])
+    if chain is not None:
+        _check_upgrade(client, chain, values)
         return
+
     _require_provided(client)
     with tempfile.TemporaryDirectory() as folder:
-        root = Path(folder) / "chain"
-        missing = [role for role in ROLES if not _lay_out_keys(client, root, role, options)]
-        operator = _ensure_operator(client, Path(folder)) if "OPERATOR_KEY" in os.environ else None
-        create_chain(root, [*options, *([] if operator is None else ["--operator", operator.public_key.hex()])])
-        for role in missing:  # an upgrade may add validators
-            keys = _read_keys(root, role)
-            client.create("secrets", os.environ[f"{role.upper()}_KEYS"], keys, immutable=role != "validator")
-        if operator is not None:
-            keep_invitation(client, load_genesis(root), operator, Path(folder))
-        annotations = {OPTIONS: " ".join(options), ROUNDS: os.environ.get("ROUNDS", "0")}
-        client.create("configmaps", chain, {"genesis": (root / "genesis").read_bytes()}, annotations)
+        _create(client, options, values, Path(folder))
+
+
+def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: ReleaseValues) -> None:
+    """Refuse values or images that the chain cannot continue with. Helm has not replaced any pod yet."""
+    name = os.environ["CHAIN"]
+    genesis = require_supported(chain.entries["genesis"], name)
+    values.require_same_chain(name, chain.annotations)
+    validate_same_code(genesis.task, genesis.code)
+    if genesis.params.admission.mode == "allowlist":
+        _require_founders(client, values)
+
+    before = read_division(chain.annotations)
+    settings = {key: chain.entries[key].decode() for key in _DIVISION_SETTINGS}
+    division = divide_data(genesis, values, settings, before)
+    if division != before:
+        client.annotate(name, {DIVISION: division.encode()})
+    print("the chain exists already")
+
+
+def _require_founders(client: NamespaceClient, values: ReleaseValues) -> None:
+    keys = client.get("secrets", os.environ["TRAINER_KEYS"]).entries
+    for trainer in values.list_trainers(values.trainers):
+        if trainer.key_entry not in keys:
+            raise UsageError(
+                f"genesis.admission is allowlist, and the pod {trainer.pod} is not in the genesis, so it could not "
+                "join; restore the trainers, or install another release for a new chain."
+            )
+
+
+def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValues, folder: Path) -> None:
+    root = folder / "chain"
+    founders = list(values.list_trainers(values.founders))
+    secrets = (
+        _KeySecret("trainer", [trainer.key_entry for trainer in founders]),
+        _KeySecret("validator", [f"validator-{index}" for index in range(len(values.validators))]),
+    )
+    missing = [secret for secret in secrets if not secret.lay_out(client, root)]
+    operator = _ensure_operator(client, folder) if "OPERATOR_KEY" in os.environ else None
+
+    first_options = list_first_options(values)
+    operator_option = [] if operator is None else ["--operator", operator.public_key.hex()]
+    create_chain(root, [*options, *first_options, *operator_option])
+    genesis = load_genesis(root)
+    settings = _choose_division_settings(values, load_settings(root, genesis.params))
+    division = divide_data(genesis, values, settings, None)
+
+    for secret in missing:
+        secret.store(client, root)
+    if operator is not None:
+        keep_invitation(client, genesis, operator, folder)
+    annotations = {
+        OPTIONS: " ".join(options),
+        ROUNDS: os.environ.get("ROUNDS", "0"),
+        FIRST_OPTIONS: " ".join(first_options),
+        FIXED: json.dumps(values.fixed),
+        DIVISION: division.encode(),
+    }
+    entries = {"genesis": (root / "genesis").read_bytes()}
+    client.create("configmaps", os.environ["CHAIN"], entries, annotations, texts=settings)
+
+
+def _count_first_shards(values: ReleaseValues) -> int:
+    """Return one shard for each trainer of the install, or for each founder if they all run elsewhere."""
+    return values.trainers or values.founders
+
+
+def list_first_options(values: ReleaseValues) -> list[str]:
+    """Return the options with which ``flobc up`` would start these trainers."""
+    options = ["--trainers", str(values.founders)]
+
+    # The command divides the data among the founders. With other shards, it would check and agree on the wrong ones.
+    has_founders_shards = (values.shards or _count_first_shards(values)) == values.founders
+    if values.fixed["data.partition"] and values.has_data and has_founders_shards:
+        options += ["--partition", values.fixed["data.partition"]]
+    return options
+
+
+def _choose_division_settings(values: ReleaseValues, resolved: ResolvedSettings) -> dict[str, str]:
+    """Return the entries of ``_DIVISION_SETTINGS``. A task or a preset may have chosen the partitions."""
+    shards = values.shards or _count_first_shards(values)
+    has_sites = resolved.validator_partition == BY_SITE or resolved.sizes == SHARD_SIZES
+    if has_sites and shards != values.founders:
+        raise UsageError(
+            f"The task {resolved.task} has one site for each of the {values.founders} founders, but the data would "
+            f"have {shards} shards; omit data.shards and genesis.founders."
+        )
+    return {
+        "shards": str(_count_first_shards(values)),
+        "partition": values.fixed["data.partition"] or resolved.partition,
+        "validator-partition": resolved.validator_partition,
+    }
+
+
+@dataclass(frozen=True)
+class _KeySecret:
+    """The Secret with the keys of a role's members. ``entries`` are their names in it, in the order of the nodes."""
+
+    role: str
+    entries: Sequence[str]
+
+    @property
+    def name(self) -> str:
+        return os.environ[f"{self.role.upper()}_KEYS"]
+
+    def lay_out(self, client: NamespaceClient, root: Path) -> bool:
+        """Write the stored keys to where ``flobc ops genesis`` expects them, and return whether the Secret exists."""
+        secret = client.find("secrets", self.name)
+        if secret is None:
+            return False
+
+        require_keys(self.name, secret.entries, self.entries)
+        for entry, path in self._list_files(root).items():
+            write_private(path, secret.entries[entry])
+        return True
+
+    def store(self, client: NamespaceClient, root: Path) -> None:
+        """Create the Secret from the keys that ``flobc ops genesis`` has made."""
+        keys = {entry: path.read_bytes() for entry, path in self._list_files(root).items()}
+        client.create("secrets", self.name, keys, immutable=self.role != "validator")  # an upgrade may add validators
+
+    def _list_files(self, root: Path) -> dict[str, Path]:
+        return {entry: root / "nodes" / f"{self.role}-{index}" / "key" for index, entry in enumerate(self.entries)}
 
 
 def _require_provided(client: NamespaceClient) -> None:
@@ -115,36 +240,6 @@ def create_chain(root: Path, options: Sequence[str]) -> None:
     done = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
     if done.returncode:
         raise SystemExit(done.returncode)
-
-
-def require_same_chain(chain: str, before: str | None, options: Sequence[str]) -> None:
-    """Check that the Helm values still have the chain's task, seed, founders and admission. **Raises** UsageError."""
-    now = " ".join(options)
-    if before and _CHANGEABLE.sub(r"\1", before) != _CHANGEABLE.sub(r"\1", now):
-        raise UsageError(
-            f"The values say '{now}', but the chain in ConfigMap {chain} has '{before}', and its task, seed, founders "
-            "and admission cannot change; restore the values, or install another release for a new chain."
-        )
-
-
-def _lay_out_keys(client: NamespaceClient, root: Path, role: str, options: Sequence[str]) -> bool:
-    """Write a role's stored keys into the folders in which ``flobc ops genesis`` expects them.
-
-    Return whether there is a Secret with keys. **Raises** UsageError when the Secret lacks a key.
-    """
-    name = os.environ[f"{role.upper()}_KEYS"]
-    secret = client.find("secrets", name)
-    if secret is None:
-        return False
-    count = int(options[options.index(f"--{role}s") + 1])
-    require_keys(name, secret.entries, [f"{role}-{index}" for index in range(count)])
-    for node, key in secret.entries.items():
-        write_private(root / "nodes" / node / "key", key)
-    return True
-
-
-def _read_keys(root: Path, role: str) -> dict[str, bytes]:
-    return {path.parent.name: path.read_bytes() for path in sorted((root / "nodes").glob(f"{role}-*/key"))}
 
 
 def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) -> None:

@@ -1,4 +1,4 @@
-"""Makes a running chain follow a release's values: the number of validators, and the settings in ``chain.options``.
+"""Makes a running chain follow a release's values: the number of validators, and the rules in ``chain``.
 
 ``approve_values`` runs before Helm changes any pod, and ``await_values`` afterwards. Annotations of the chain's
 ConfigMap say which options are in force and which change is under way. If the options are the same, neither Job needs a
@@ -30,7 +30,8 @@ from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
 from flobc.learning.task_api.train_settings import decode_budget, decode_train_settings
 from flobc.ops.k8s_jobs.api_client import NamespaceClient
-from flobc.ops.k8s_jobs.genesis import OPTIONS, ROUNDS, create_chain, require_keys, require_same_chain, write_private
+from flobc.ops.k8s_jobs.genesis import FIRST_OPTIONS, OPTIONS, ROUNDS, create_chain, require_keys, write_private
+from flobc.ops.k8s_jobs.release_values import read_release_values
 from flobc.ops.polling import wait_until
 from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
@@ -83,11 +84,13 @@ def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
                 f"chain.options change {flag}, which applies only to a new chain; restore it, and make the change "
                 f"with flobc ops reconfigure propose {flag}."
             )
-    require_same_chain(os.environ["CHAIN"], chain.annotations.get(OPTIONS), options)
+    read_release_values().require_same_chain(os.environ["CHAIN"], chain.annotations)
+
     genesis = decode(Genesis, chain.entries["genesis"])
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
         same = all(_omit_validators(text.split(" ")) == _omit_validators(options) for text in earlier)
-        asked = None if same else _build_configuration(genesis, options, Path(folder) / "chain")
+        first_options = chain.annotations[FIRST_OPTIONS].split()
+        asked = None if same else _build_configuration(genesis, [*options, *first_options], Path(folder) / "chain")
         safe = max(reversed(earlier), key=_count_validators)  # these values delete no pod that may be needed
         try:
             state = _read_state(genesis, ledger)
@@ -97,7 +100,7 @@ def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
                 return
             raise UsageError(
                 "The chain can change only while it runs. Repair the release first, with the validators and "
-                f"chain.options of '{safe}'. {error}"
+                f"the rules of '{safe}'. {error}"
             ) from error
         deletes_pods = _count_validators(" ".join(options)) < _count_validators(safe)
         _Upgrade(client, chain.annotations, options, deletes_pods, ledger).approve(state, asked, Path(folder))

@@ -6,7 +6,7 @@
     DIR/kafka/  DIR/redis/             the servers' data and logs  DIR/initial/      the first model
     DIR/nodes/NAME/                    a node's key, data, log and process number
     DIR/traces/NAME.jsonl              a node's spans, with --traces
-    DIR/best/                          the best model at the last stop
+    DIR/best/                          the best model at the last stop  DIR/shards.json   the shards' sizes
 
 ``DIR/system.json`` is written before the first process starts, so ``flobc down`` and the next ``flobc up`` find what an
 interrupted start left running.
@@ -32,6 +32,7 @@ from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,
+    SHARDS_FILE,
     VALIDATORS,
     SystemPlan,
     get_process,
@@ -52,10 +53,10 @@ from flobc.chain.run_directory import (
     save_genesis_and_settings,
     validate_room_for_system,
 )
-from flobc.config.attack_notation import name_attackers
+from flobc.config.attack_notation import choose_attackers, choose_slowdowns, split_share
 from flobc.config.run_parameters import ResolvedSettings
+from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
-from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.task_api.calls import describe_missing_feedback
 from flobc.learning.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
 from flobc.learning.task_api.task import Task
@@ -72,14 +73,14 @@ from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import list_plugin_rules
 from flobc.research.attacks.attacker_builder import fit_attack
-from flobc.research.attacks.poisoning import OmniscientAttack
-from flobc.research.attacks.registry import build_attacks, read_attacks
+from flobc.research.attacks.registry import build_attacks, parse_service_attack
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
 from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
 
 LEARNERS = ("trainer", "validator")
+EXPERIMENTAL_TRAINER = "flobc.ops.experimental_trainer"
 START_S = 120.0
 INVITATION = "invitation"
 """Name of the invitation in a system's directory (``flobc ops member invite``).
@@ -90,10 +91,13 @@ Trainers outside the genesis join with it.
 Say = Callable[[str], None]
 
 
-def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: int) -> None:
+def create_system(
+    root: Path, settings: ResolvedSettings, task: Task, ledgers: int, slowdowns: Sequence[str] = ()
+) -> None:
     """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings.
 
     ``ledgers`` is 0 if the services may run elsewhere, so that this machine may lack the data of a task with code.
+    ``slowdowns`` are only checked; ``start_system`` applies them.
     """
     validate_room_for_system(root)
     admission = settings.params.admission
@@ -103,28 +107,30 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
             "flobc ops genesis --operator KEY."
         )
     validate_admission(settings.params, settings.trainers)
-    specs = read_attacks(settings)
-    if any(isinstance(spec.attack, OmniscientAttack) for spec in specs):
-        raise UsageError(
-            "This attack needs the updates of honest trainers, which a separate trainer cannot read; use it with "
-            "flobc run."
-        )
-    is_by_site = settings.partition == "groups" or settings.validator_partition == BY_SITE
+    for attack in settings.attacks:
+        parse_service_attack(attack)
+
+    # Dividing the data finds the mistakes that `flobc run` refuses, before anything is written.
     needs_data = (
-        has_capability(task, PartitionedTask)
+        ledgers > 0
+        or settings.sizes == SHARD_SIZES
+        or has_capability(task, PartitionedTask)
         or has_capability(task, ExplainedTask)
-        or ((ledgers or specs) and is_by_site)
     )
-    shards = build_shards(settings, task) if needs_data else None  # finds mistakes before anything is written
+    shards = build_shards(settings, task) if needs_data else None
     sites = () if shards is None else name_sites(settings, shards)
     for index, attack in build_attacks(settings, sites).items():
-        fit_attack(attack, task, lambda: build_shards(settings, task), index)
+        fit_attack(attack, task, lambda: shards or build_shards(settings, task), index)
+    choose_slowdowns(slowdowns, settings.trainers, sites)
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
+
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
     prepared = prepare_chain(settings, task, (trainers, validators), shards)
     save_sites(root, () if shards is None else list_sites(prepared, shards))
+    if shards is not None and (sizes := shards.count_examples()) is not None:
+        write_atomically(root / SHARDS_FILE, [json.dumps(sizes).encode()])
     (root / "initial").mkdir(exist_ok=True)
     FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
     for index in range(ledgers):
@@ -151,11 +157,12 @@ def start_system(
     keep_updates: bool = True,
     keep_blocks: int = 0,
     rounds: int | None = None,
+    slowdowns: Sequence[str] = (),
 ) -> SystemPlan:
     """Start all processes that do not run yet, and return when every service is ready.
 
-    ``ledgers``, ``trainers_per_process``, ``keep_updates`` and ``keep_blocks`` apply to the first start only.
-    ``rounds`` is the height at which training ends. If it changes, all services that know it are restarted.
+    ``ledgers``, ``trainers_per_process``, ``keep_updates``, ``keep_blocks`` and ``slowdowns`` apply to the first start
+    only. ``rounds`` is the height at which training ends. If it changes, the services that know it restart.
     ``explorer`` adds or removes the explorer; None changes nothing.
 
     **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
@@ -165,7 +172,11 @@ def start_system(
     settings = load_settings(root, genesis.params)
     if not is_system_directory(root):
         plan = _draw_plan(ledgers, settings, trainers_per_process)
-        save_plan(root, dataclasses.replace(plan, keeps_updates=keep_updates, keep_blocks=keep_blocks))
+        plan = dataclasses.replace(
+            plan, keeps_updates=keep_updates, keep_blocks=keep_blocks, slowdowns=tuple(slowdowns)
+        )
+        _find_experiment(root, settings, plan)  # a plan with a wrong slowdown could never start
+        save_plan(root, plan)
     plan = load_plan(root)
     save_names(root, plan)
     say("Kafka ...")
@@ -213,15 +224,43 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
 
 def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> Launch:
     require_startable(root)
-    sites = [site.name for site in load_sites(root)] if settings.attacks else []
-    attackers = name_attackers(settings.attacks, settings.trainers, sites) if role == "trainer" else {}
-    attacks = any(number // plan.trainers_per_process == index for number in attackers)
-    return Launch(
-        get_process(root, role, index),
-        role,
-        "flobc.ops.local.attacker" if attacks else f"flobc_{role}",
-        _build_environment(root, settings, plan, role, index),
-    )
+    program = f"flobc_{role}"
+    environment = _build_environment(root, settings, plan, role, index)
+    experiment = _find_experiment(root, settings, plan)
+
+    if role == "trainer" and (variables := experiment.build_variables(plan.list_trainers(index))):
+        program = EXPERIMENTAL_TRAINER
+        environment |= variables
+    elif role == "explorer" and (descriptions := experiment.describe_trainers()):
+        environment["FLOBC_EXPERIMENT"] = json.dumps(descriptions)
+    return Launch(get_process(root, role, index), role, program, environment)
+
+
+@dataclasses.dataclass(frozen=True)
+class _Experiment:
+    """The attack and the slowdown of each trainer that has one, by the trainer's number."""
+
+    attacks: dict[int, str]
+    slowdowns: dict[int, float]
+
+    def build_variables(self, trainers: range) -> dict[str, str]:
+        """Return the settings of the experimental program for these trainers; none if they are all ordinary."""
+        variables = {}
+        for name, chosen in (("FLOBC_ATTACKS", self.attacks), ("FLOBC_SLOWDOWNS", self.slowdowns)):
+            if entries := [f"{chosen[trainer]}@[{trainer}]" for trainer in trainers if trainer in chosen]:
+                variables[name] = json.dumps(entries)
+        return variables
+
+    def describe_trainers(self) -> dict[str, str]:
+        """Return what each of these trainers does differently, by its name."""
+        slow = {f"trainer-{trainer}": f"{factor:g} times slower" for trainer, factor in self.slowdowns.items()}
+        return slow | {f"trainer-{trainer}": attack for trainer, attack in self.attacks.items()}
+
+
+def _find_experiment(root: Path, settings: ResolvedSettings, plan: SystemPlan) -> _Experiment:
+    sites = [site.name for site in load_sites(root)] if settings.attacks or plan.slowdowns else []
+    attacks = choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites)
+    return _Experiment(attacks, choose_slowdowns(plan.slowdowns, settings.trainers, sites))
 
 
 def stop_system(root: Path, say: Say) -> list[str]:

@@ -30,6 +30,7 @@ from flobc.research.attacks.poisoning import (
     NoiseRamp,
     NoiseStep,
     NotANumber,
+    OmniscientAttack,
     Scaling,
     SignFlip,
     StalePumping,
@@ -79,6 +80,22 @@ def parse_attack(text: str) -> AttackSpec[Attack]:
     others = ",".join(part for part in parts if part not in claims)
     attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
     return AttackSpec(with_claim(attack, claim), spec.fraction, spec.names)
+
+
+def parse_service_attack(text: str) -> AttackSpec[Attack]:
+    """Parse an attack for a trainer that runs as a service, and so reads no update of another.
+
+    Raises:
+        UsageError: If the attack is invalid, or needs the updates of other trainers.
+    """
+    spec = parse_attack(text)
+    if isinstance(spec.attack, OmniscientAttack):
+        name = split_arguments(split_share(text).attack)[0]
+        raise UsageError(
+            f"The attack {name} needs the updates of honest trainers, which a separate trainer cannot read; use it "
+            "with flobc run."
+        )
+    return spec
 
 
 def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:

@@ -1,6 +1,7 @@
 """The program ``flobc-trainer``, also ``python -m flobc_trainer``."""
 
 from collections.abc import Callable
+from typing import TypeVar
 
 from flobc.extras import exiting_without
 
@@ -16,10 +17,17 @@ with exiting_without(PROGRAM, "services"):
 
 DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed updates."
 
+S = TypeVar("S", bound=TrainerSettings)
 
-def main(run: Callable[[TrainerSettings, EventLoop], None] = run_trainer) -> int:
+
+def run_program(kind: type[S], run: Callable[[S, EventLoop], None]) -> int:
+    """Read settings of this kind, call ``run`` until a signal stops it, and return the exit code."""
+    return run_service(PROGRAM, DESCRIPTION, kind, traced(PROGRAM, run), prepare_worker=prepare_worker)
+
+
+def main() -> int:
     """Run the trainer until a signal stops it, and return the exit code."""
-    return run_service(PROGRAM, DESCRIPTION, TrainerSettings, traced(PROGRAM, run), prepare_worker=prepare_worker)
+    return run_program(TrainerSettings, run_trainer)
 
 
 if __name__ == "__main__":

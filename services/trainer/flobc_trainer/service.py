@@ -88,7 +88,9 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
     indices = settings.list_indices()
     identities = [chain.load_key("trainer", settings.get_key_path(index)) for index in indices]
     joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
-    task, shards = load_task(genesis, settings, len(indices))
+    task, shards, shares = load_task(genesis, settings, len(indices))
+    for number, share in shares.items():
+        loop.metrics.set("flobc_shard_share_ratio", share, shard=str(number))
     keep_freed_models(4 * genesis.model.size)
     warm_up_trainer(genesis)  # before it joins, because rounds wait for it from then on
     with contextlib.ExitStack() as closing:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from math import inf
+from typing import NamedTuple
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
+from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.host.process_memory import collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device
@@ -20,7 +22,7 @@ from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext
 from flobc.ports.stores import ModelStore
-from flobc.preparation.data_shards import load_training_shards
+from flobc.preparation.data_shards import build_training_shards
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
@@ -32,8 +34,22 @@ KEPT_MODELS = 3
 """How many models a trainer keeps in memory; it can always fetch them again."""
 
 
+class LoadedTask(NamedTuple):
+    """The chain's task, and the data of one process's trainers.
+
+    Attributes:
+        task: The task.
+        shards: The examples of each trainer.
+        shares: The share of all training examples in each of these shards, by the shard's number; empty if unknown.
+    """
+
+    task: Task
+    shards: list[Examples]
+    shares: dict[int, float]
+
+
 @collecting_rarely()
-def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[Task, list[Examples]]:
+def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> LoadedTask:
     """Return the chain's task and the shards of ``count`` trainers.
 
     **Raises** UsageError if the task's code or model differs from the chain's. If the chain needs differential privacy,
@@ -47,17 +63,31 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
             f"differential privacy, raise FLOBC_SHARDS ({settings.shards}) to at least the number of trainers, and do "
             "not use the partition shared."
         )
+
     set_device(settings.device)
     task = get_agreed_task(genesis.task, genesis.code)
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
-    shards = load_training_shards(task, settings.get_shard_assignment(), count)
-    assign_node(task, "trainer", settings.get_shard_assignment().index, settings.launcher)
+    assignment = settings.get_shard_assignment()
+    divided = build_training_shards(task, assignment)
+    shards = divided.get_training_shards(assignment.index, count)
+
+    assign_node(task, "trainer", assignment.index, settings.launcher)
     validate_same_model(task, genesis)
     if genesis.params.privacy.noise:
         require_gradients(task)
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
-    return task, shards
+    return LoadedTask(task, shards, _compute_shares(divided.count_examples(), assignment, count))
+
+
+def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, count: int) -> dict[int, float]:
+    if assignment.partition == "shared":
+        return {0: 1.0}
+    if sizes is None or assignment.shards == 1:  # a single shard may be one party's part of unknown data
+        return {}
+    own = (index % assignment.shards for index in range(assignment.index, assignment.index + count))
+    total = sum(sizes)
+    return {shard: sizes[shard] / total for shard in own}
 
 
 def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEngine:

@@ -9,7 +9,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS, expand_arguments
 from flobc.ops.k8s_jobs.__main__ import JOBS
-from tests.support.chart import get_environment, get_pod, refuse, render
+from tests.support.chart import get_environment, get_pod, list_genesis_arguments, refuse, render
 from tests.support.command_line import parse_parameters
 from tests.support.settings import resolve_keywords
 from tools.chart_programs import SET_BY_THE_CHART, list_flags
@@ -44,8 +44,7 @@ def test_training_may_end_within_the_privacy_budget(rounds: int) -> None:
 
 def test_the_genesis_job_makes_a_chain_with_secure_aggregation(tmp_path: Path) -> None:
     chain = {"task": "synthetic", "secureAggregation": True}
-    items = render({"ratio": "3:4", "chain": chain, "genesis": {"admission": "allowlist", "founders": 3}})
-    arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
+    arguments = list_genesis_arguments({"ratio": "3:4", "chain": chain, "genesis": {"admission": "allowlist"}})
     assert main(["ops", "genesis", "--dir", str(tmp_path), *arguments]) == 0
     assert load_genesis(tmp_path).params.secure_aggregation
 

@@ -83,7 +83,7 @@ def test_approvals_are_sent_with_a_validators_access_to_kafka() -> None:
 def test_a_release_that_did_not_create_its_chain_approves_nothing() -> None:
     genesis = {"create": False, "existingConfigMap": "chain", "invitation": {"existingSecret": "invitation"}}
     for items in (
-        render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}}),
+        render({"genesis": genesis, "validators": {"existingKeysSecret": "keys"}, "data": {"shards": 2}}),
         render_example("invited"),
     ):
         assert list_names(items, "Job") == {"r1-flobc-check-0"}

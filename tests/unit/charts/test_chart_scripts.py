@@ -13,13 +13,20 @@ from flobc.adapters.filesystem.key_files import claim_unused, create_key_file, l
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.invitations import find_join
+from flobc.learning.tasks import get_task
+from flobc.ops import release_data
+from flobc.ops.release_data import Division
+from flobc.preparation.data_shards import build_shards
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
-from tests.support.chart_scripts import Api, enrol, mount, run_job, serve_api, store
+from flobc.protocol.params import get_sizes
+from tests.support.chart_scripts import Api, build_job_values, enrol, mount, run_genesis_job, run_job, serve_api, store
+from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.slow
 
-ARGUMENTS = ["--task", "synthetic", "--trainers", "1", "--validators", "4", "--admission", "invite"]
+ARGUMENTS = ["--task", "synthetic", "--validators", "4", "--admission", "invite"]
+VALUES = {"ratio": "1:4", "chain": {"task": "synthetic"}}
 NAMES = {
     "CHAIN": "r1-flobc-chain",
     "TRAINER_KEYS": "r1-flobc-trainer-keys",
@@ -53,7 +60,8 @@ def published() -> Iterator[Api]:
 
 
 def publish(api: Api, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    return run_job(api, "publish-genesis", *(arguments or ARGUMENTS), **(NAMES | LIMITS | variables))
+    variables = NAMES | LIMITS | {"VALUES": build_job_values(VALUES)} | variables
+    return run_job(api, "publish-genesis", *(arguments or ARGUMENTS), **variables)
 
 
 def test_a_job_that_broke_off_goes_on_with_the_same_keys(published: Api) -> None:
@@ -80,9 +88,10 @@ def test_a_chain_that_is_there_is_left_as_it_is(published: Api) -> None:
     assert publish(published).returncode == 0
     more = ["7" if item == "4" else item for item in ARGUMENTS]
     assert publish(published, *more, "--sync", "ssp").returncode == 0, "the next Job changes the running chain"
-    other = publish(published, *["open" if item == "invite" else item for item in ARGUMENTS])
+    assert run_genesis_job(published, VALUES | {"ratio": "5:4"}).returncode == 0, "scaling keeps the shards"
+    other = run_genesis_job(published, VALUES | {"genesis": {"admission": "open"}})
     assert other.returncode == 2
-    assert "and admission cannot change" in other.stderr
+    assert 'genesis.admission is "open", but the chain in ConfigMap r1-flobc-chain has "invite"' in other.stderr
     assert published.objects == before
 
 
@@ -124,7 +133,8 @@ def test_every_node_can_enrol(published: Api, tmp_path: Path) -> None:
 
 
 def test_the_first_model_is_computed_by_each_validator(api: Api, tmp_path: Path) -> None:
-    done = publish(api, *ARGUMENTS, "--task", "mnist", "--seed", "7")
+    images = {"references": {"trainer": "with-data:1", "validator": "with-data:1"}}
+    done = run_genesis_job(api, {"chain": {"task": "mnist", "seed": 7}, "image": images})
     assert done.returncode == 0, done.stderr
     assert api.get_entries("configmaps", NAMES["CHAIN"]).keys() == {"genesis"}
     mount(tmp_path / "chain", api.get_entries("configmaps", NAMES["CHAIN"]))
@@ -189,6 +199,79 @@ def test_secrets_that_the_values_name_are_awaited_and_never_made(api: Api) -> No
 def load_chain(api: Api, folder: Path) -> Genesis:
     (folder / "genesis").write_bytes(api.get_entries("configmaps", NAMES["CHAIN"])["genesis"])
     return load_genesis_file(folder / "genesis")
+
+
+def read_division(api: Api) -> tuple[dict[str, str], Division | None]:
+    """The settings that pods read from the chain's ConfigMap, and the Job's record."""
+    chain = api.objects[f"/api/v1/namespaces/prod/configmaps/{NAMES['CHAIN']}"]
+    return chain["data"], release_data.read_division(chain["metadata"]["annotations"])
+
+
+def test_the_trainers_of_an_install_are_founders_and_divide_all_data(api: Api, tmp_path: Path) -> None:
+    groups = [{"name": "noisy", "replicas": 1, "attack": "gaussian:std=0.1"}]
+    values = {"ratio": "3:1", "chain": {"task": "synthetic"}, "trainers": {"groups": groups}}
+    values["data"] = {"partition": "dirichlet:0.5"}
+    done = run_genesis_job(api, values)
+    assert done.returncode == 0, done.stderr
+
+    settings, division = read_division(api)
+    of_run = resolve_keywords(task="synthetic", trainers=3, partition="dirichlet:0.5")
+    assert settings == {"shards": "3", "partition": "dirichlet:0.5", "validator-partition": "iid"}
+    assert division.sizes == [len(shard) for shard in build_shards(of_run, get_task("synthetic")).trainers]
+    assert len(load_chain(api, tmp_path).trainers) == 3
+
+    # A group's pod gets its own key. A pod outside the group does not get it with the same number.
+    mount(tmp_path / "chain", api.get_entries("configmaps", NAMES["CHAIN"]))
+    keys = api.get_entries("secrets", NAMES["TRAINER_KEYS"])
+    mount(tmp_path / "keys", keys)
+    for group in ("noisy", ""):
+        assert enrol(tmp_path, "trainer", 0, GROUP=group, DATA=str(tmp_path / f"data-{group}")).returncode == 0
+    assert (tmp_path / "data-noisy" / "keys" / "trainer-0").read_bytes() == keys["trainer-noisy-0"]
+    assert (tmp_path / "data-" / "keys" / "trainer-0").read_bytes() not in keys.values()
+
+    values["data"]["shards"] = 2
+    assert run_genesis_job(api, values).returncode == 0
+    again = read_division(api)[1]
+    assert (len(again.sizes), sum(again.sizes)) == (2, sum(division.sizes))
+
+
+def test_pods_get_the_partitions_that_the_task_chooses(api: Api, tmp_path: Path) -> None:
+    done = run_genesis_job(api, {"ratio": "4:4", "chain": {"task": "digits:sites=4"}})
+    assert done.returncode == 0, done.stderr
+    settings, division = read_division(api)
+    assert settings == {"shards": "4", "partition": "groups", "validator-partition": "sites"}
+    assert sorted(get_sizes(load_chain(api, tmp_path).params).values()) == sorted(division.sizes)
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ({"data": {"partition": "label:2"}}, "With label:2, the 3 parties have room for 6 of the 10 labels"),
+        ({"trainers": {"groups": [{"name": "a", "replicas": 1, "attack": "gaussian:std=much"}]}}, "std"),
+    ],
+)
+def test_invalid_division_or_attack_stores_no_chain_and_no_node_s_key(api: Api, values: dict, words: str) -> None:
+    refused = run_genesis_job(api, {"ratio": "3:1", "chain": {"task": "synthetic:classes=10"}, **values})
+    assert refused.returncode == 2
+    (sentence,) = refused.stderr.splitlines()
+    assert words in sentence
+    assert not any(name in path for path in api.objects for name in ("chain", "trainer", "validator"))
+
+
+def test_invalid_upgrade_that_moves_private_examples_or_adds_a_stranger(api: Api) -> None:
+    """PRIV-15."""
+    chain = {"task": "synthetic", "options": ["--dp-noise-multiplier", "2"]}
+    values = {"ratio": "2:1", "chain": chain, "genesis": {"admission": "allowlist"}}
+    assert run_genesis_job(api, values).returncode == 0
+    before = dict(api.objects)
+
+    for change, words in (
+        ({"data": {"shards": 3}}, "whose privacy account does not cover their earlier use"),
+        ({"ratio": "3:1"}, "the pod r1-flobc-trainer-2 is not in the genesis"),
+    ):
+        refused = run_genesis_job(api, values | change)
+        assert (refused.returncode, words in refused.stderr) == (2, True), refused.stderr
+    assert api.objects == before
 
 
 def test_only_numbers_that_changed_in_the_values_are_set(api: Api) -> None:

@@ -22,6 +22,7 @@ from tests.support.chart import (
     get_environment,
     get_pod,
     helm,
+    list_genesis_arguments,
     list_names,
     list_validator_addresses,
     load_values,
@@ -132,19 +133,21 @@ def test_counts_reach_genesis_shards_and_addresses_alike() -> None:
     for values in ({"trainers": {"replicas": 7}, "validators": {"replicas": 3}}, {"nodes": 10, "ratio": "7:3"}):
         items = render(values)
         assert (count(items, "trainer"), count(items, "validator")) == (7, 3)
-        arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
+        arguments = list_genesis_arguments(values)
         assert arguments[arguments.index("--validators") + 1] == "3"
-        assert arguments[arguments.index("--trainers") + 1] == "1", "the founder; the others are invited"
+        assert arguments[arguments.index("--trainers") + 1] == "7", "all start as equals"
         assert "FLOBC_SHARDS" not in get_environment(get_pod(items, "r1-flobc-validator")), "the genesis tells them"
         trainer = get_environment(get_pod(items, "r1-flobc-trainer"))
-        assert (trainer["FLOBC_SHARDS"], trainer["FLOBC_REUSE_SHARDS"]) == ("10", "true")
+        assert (trainer["FLOBC_SHARDS"], trainer["FLOBC_REUSE_SHARDS"]) == (None, "true"), "the chain's ConfigMap tells"
         addresses = list_validator_addresses(items)
         assert addresses == [f"r1-flobc-validator-{index}.r1-flobc-validator.prod.svc:7000" for index in range(3)]
 
 
 def test_a_different_number_of_trainers_changes_nothing_but_the_number() -> None:
     """So no trainer restarts, and no other chain is asked for."""
-    few, many = (render({"trainers": {"replicas": number}}) for number in (2, 9))
+    rendered = (render({"trainers": {"replicas": number}}) for number in (2, 9))
+    few, many = ([item for item in items if item["kind"] != "Job"] for items in rendered)
+    assert list_genesis_arguments({"trainers": {"replicas": 2}})[:-1] == list_genesis_arguments({"ratio": "9:2"})[:-1]
     assert [first for first, second in zip(few, many, strict=True) if first != second] == [
         find(few, "StatefulSet", "r1-flobc-trainer")
     ]
@@ -179,7 +182,7 @@ def test_the_genesis_job_s_options_are_those_of_the_command() -> None:
     items = render({"chain": {"options": ["--sync", "ssp"]}})
     arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
     given = parse_parameters(["ops", "genesis", "--dir", "chain", *arguments])
-    assert set(given) == {"task", "seed", "trainers", "validators", "sync", "admission"}
+    assert set(given) == {"task", "seed", "validators", "sync", "admission"}
 
 
 def test_under_external_scaling_no_object_holds_a_count_that_is_not_the_chart_s() -> None:
@@ -407,14 +410,3 @@ def test_the_tasks_of_the_images_need_no_other_image() -> None:
 
     for task in (*shipped_names(), "digits:mlp", "synthetic:examples=50,seed=1"):
         assert render({"chain": {"task": task}, "data": {"existingClaim": "sets"}})
-
-
-def test_the_validators_of_a_task_with_sites_get_their_own_data() -> None:
-    task = {
-        "chain": {"task": "digits:sites=4,mistake=codes"},
-        "trainers": {"replicas": 4},
-        "validators": {"replicas": 4},
-    }
-    assert "set data.partition to groups" in refuse(task)
-    items = render(task | {"data": {"partition": "groups", "shards": 4}, "genesis": {"founders": 4}})
-    assert json.dumps(items).count('{"name": "FLOBC_VALIDATOR_PARTITION", "value": "sites"}') == 1

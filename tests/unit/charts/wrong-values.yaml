@@ -80,7 +80,7 @@
 - {names: validators.total, values: {validators: {total: 9}}}
 - {names: validators.firstIndex, values: {validators: {firstIndex: 2}}}
 - {names: trainers.firstIndex, values: {trainers: {firstIndex: 4}}}
-- {names: genesis.founders, values: {genesis: {admission: allowlist}}}
+- {names: genesis.founders, values: {genesis: {admission: allowlist, founders: 1}}}
 - {names: genesis.admission, values: {genesis: {admission: open, invitation: {existingSecret: ours}}}}
 - {names: "chain.options[0]", values: {chain: {options: [--validators=7]}}}
 - {names: validators.existingKeysSecret, values: {genesis: {create: false, existingConfigMap: chain}}}
@@ -151,9 +151,9 @@
 - {names: trainer.replicas, values: {trainer.replicas: 3}}
 - {names: trainers.replica, values: {trainers: {replica: 3}}}
 - {names: monitoring.bundled.prometheus.retentions, values: {monitoring: {bundled: {prometheus: {retentions: 1d}}}}}
-- {names: data.shards, use: "1", values: {trainers: {dataStorage: 1Gi}}}
+- {names: data.shards, use: "1", values: {trainers: {dataStorage: 1Gi}, data: {shards: 2}}}
 - {names: data.partition, values: {data: {partition: "dirichlet:0.0"}}}
-- {names: genesis.invitation.maxJoins, use: "5", values: {ratio: "6:4", genesis: {invitation: {maxJoins: 4}}}}
+- {names: genesis.invitation.maxJoins, use: "5", values: {ratio: "6:4", genesis: {founders: 1, invitation: {maxJoins: 4}}}}
 - {names: archive.schedule, values: {archive: {schedule: hourly}}}
 - {names: archive.to, values: {archive: {to: "s3:/archives/chain/"}}}
 - {names: archive.endpoint, values: {archive: {endpoint: "https://minio.storage"}}}
@@ -194,3 +194,4 @@
 - names: redis.external.ca.key
   values: {redis: {mode: external, external: {address: "redis:6379", tls: true, ca: {existingSecret: ca, key: ""}}}}
 - {names: grpc.ca.existingSecret, values: {grpc: {ca: {existingSecret: ca}}}}
+- {names: data.shards, use: "3", values: {ratio: "3:0", genesis: {create: false, existingConfigMap: chain, admission: open}}}

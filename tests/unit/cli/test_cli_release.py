@@ -181,6 +181,33 @@ def test_the_doctor_says_why_pods_are_missing(api: KubeApi, capsys: pytest.Captu
     }
 
 
+@pytest.mark.usefixtures("stores")
+def test_status_and_doctor_say_how_much_data_has_no_trainer(api: KubeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    api.add_chain([10, 20, 30, 40])
+    api.add_set("trainer", 3)["status"]["readyReplicas"] = 2
+    for index in range(3):
+        api.add_pod("trainer", index, ready=index != 1)
+    api.set_state("lab-trainer-1", {"waiting": {"reason": "ErrImagePull", "message": "not found"}})
+    api.refusals["exec"] = 403
+
+    expected = {"shards": 4, "trainers": 2, "unused": 2, "unused_share": 0.6}
+    assert ask(capsys, "status", *OF_RELEASE)["training_data"] == expected
+    warning = list_findings(capsys, "warning")["training data"]
+    assert warning.startswith("2 of 4 shards, with 60 % of the training examples, have no trainer; run more")
+
+    api.add_set("trainer", 3, FLOBC_SHARDS="5")  # an upgrade has changed data.shards, and the sizes are of others
+    assert ask(capsys, "status", *OF_RELEASE)["training_data"] == {
+        **expected,
+        "shards": 5,
+        "unused": 3,
+        "unused_share": None,
+    }
+
+    api.refusals["configmaps"] = 403
+    assert main(["status", *OF_RELEASE]) == 0
+    assert "Training data without a trainer is not shown: You are not allowed" in capsys.readouterr().err
+
+
 def test_the_doctor_says_why_a_site_cannot_be_asked(api: KubeApi, capsys: pytest.CaptureFixture[str]) -> None:
     api.add_pod("site", 0, ready=False)
     api.set_state("lab-site-0", {"waiting": {"reason": "ErrImagePull", "message": "not found"}})

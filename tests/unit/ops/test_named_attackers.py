@@ -1,5 +1,7 @@
 """In a system, the process that is started as an attacker, the trainer that attacks, and the pages agree."""
 
+import json
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -8,14 +10,19 @@ import numpy as np
 import pytest
 
 from examples.numpy_task import SoftmaxRegression
-from flobc import UsageError
+from flobc import Examples, UsageError
 from flobc.chain.local_system_directory import save_plan
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.cli.main import main
 from flobc.config.parameters import read_values
-from flobc.ops.local import attacker, system
+from flobc.node.trainer import TrainerSpec, UpdateMaker
+from flobc.ops import experimental_trainer
+from flobc.ops.local import system
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.resolve import resolve
+from flobc.runtime.settings import load_settings as load_service_settings
+from tests.support.chart import get_environment, get_pod, render
 from tests.support.stopped_system import PLAN
 
 SIZES = {"east": 50, "north": 150, "St.\N{NO-BREAK SPACE}Mary": 100}
@@ -31,6 +38,59 @@ def create(root: Path, name: str, partition: str) -> None:
     system.create_system(root, *resolve(given, AtSites(), purpose="system"), 1)
 
 
+def wrap_trainers(environment: Mapping[str, str], monkeypatch) -> list[TrainerSpec]:
+    """What the experimental program makes of the trainers 0 to 2, with these variables."""
+    for variable, value in environment.items():
+        monkeypatch.setenv(variable, value)
+    wrap = experimental_trainer.build_wrapper(load_service_settings(experimental_trainer.ExperimentSettings))
+
+    context = SimpleNamespace(engine=SimpleNamespace(task=AtSites()), seed=0)
+    shard = Examples(np.zeros((2, 1), np.float32), np.arange(2))
+    return [wrap(TrainerSpec(index, None, shard), context) for index in range(3)]
+
+
+def test_slow_trainers_of_one_process_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> None:
+    create(tmp_path, "0", "iid")
+    settings = load_settings(tmp_path, load_genesis(tmp_path).params)
+    plan = replace(PLAN, trainers=3, trainers_per_process=3, slowdowns=("2.5@[1]", "4@0.3"), explorer="localhost:8")
+
+    launches = []
+    monkeypatch.setattr(system, "start_together", lambda started, _: launches.extend(started))
+    system.start_nodes(tmp_path, settings, plan, [("explorer", 0), ("trainer", 0)])
+    explorer, trainer = (launch.environment for launch in launches)
+
+    assert [each.slowdown for each in wrap_trainers(trainer, monkeypatch)] == [1, 2.5, 4]
+    described = {"trainer-0": "zero", "trainer-1": "2.5 times slower", "trainer-2": "4 times slower"}
+    assert json.loads(explorer["FLOBC_EXPERIMENT"]) == described
+
+
+def test_all_trainers_of_a_group_s_pod_get_its_attack_and_slowdown(monkeypatch) -> None:
+    group = {"name": "bad", "replicas": 1, "attack": "sign_flip:factor=3", "slowdown": 20}
+    pod = get_pod(render({"trainers": {"groups": [group]}}), "r1-flobc-trainer-bad")
+    assert pod["containers"][0]["command"] == ["python", "-m", experimental_trainer.__name__]
+
+    environment = {name: value for name, value in get_environment(pod).items() if value is not None}
+    trainers = wrap_trainers(environment | {"FLOBC_INDEX": "0", "FLOBC_SHARDS": "3"}, monkeypatch)
+    assert {(trainer.maker.attack.factor, trainer.slowdown) for trainer in trainers} == {(3, 20)}
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        (["--slowdown", "fast"], "must begin with a factor above 1"),
+        (["--slowdown", "0.5@[0]"], "must begin with a factor above 1"),
+        (["--slowdown", "2@[7]"], "no trainer '7'"),
+        (["--slowdown", "2", "--slowdown", "3@[0]"], "the slowdowns need more"),
+        (["--attack", "alie@0.3"], "The attack alie needs the updates of honest trainers"),
+    ],
+)
+def test_invalid_experiment_of_a_system(tmp_path: Path, options: list[str], words: str, capsys) -> None:
+    assert main(["up", "--dir", str(tmp_path / "chain"), "--task", "synthetic", *options]) == 2
+    (sentence,) = capsys.readouterr().err.splitlines()
+    assert words in sentence
+    assert not list(tmp_path.iterdir())
+
+
 @pytest.mark.parametrize(("name", "partition"), [("0", "iid"), ("0", "groups"), *((site, "groups") for site in SIZES)])
 def test_only_the_named_trainer_attacks(tmp_path: Path, monkeypatch, name: str, partition: str) -> None:
     create(tmp_path, name, partition)
@@ -38,19 +98,15 @@ def test_only_the_named_trainer_attacks(tmp_path: Path, monkeypatch, name: str, 
     sizes = [len(shard) for shard in build_shards(settings, AtSites()).trainers]
     wanted = sizes.index(SIZES[name]) if name in SIZES else 0
     expected = [index == wanted for index in range(3)]
-    plan = replace(PLAN, trainers=3)
+    plan = replace(PLAN, trainers=3, trainers_per_process=1)
 
     launches = []
     monkeypatch.setattr(system, "start_together", lambda started, _: launches.extend(started))
     system.start_nodes(tmp_path, settings, plan, [("trainer", index) for index in range(3)])
-    assert [launch.program == attacker.__name__ for launch in launches] == expected
+    assert [launch.program == experimental_trainer.__name__ for launch in launches] == expected
 
-    wraps = []
-    monkeypatch.setattr(attacker, "run_trainer", lambda _settings, _loop, wrap: wraps.append(wrap))
-    monkeypatch.setattr(attacker, "build_attacker", lambda *_: "attacker")
-    attacker.run_attacker(SimpleNamespace(genesis=Path(launches[wanted].environment["FLOBC_GENESIS"])), None)
-    learning = SimpleNamespace(engine=SimpleNamespace(task=AtSites()))
-    assert [wraps[0](SimpleNamespace(index=index), learning) == "attacker" for index in range(3)] == expected
+    trainers = wrap_trainers(launches[wanted].environment, monkeypatch)
+    assert [type(trainer.maker) is not UpdateMaker for trainer in trainers] == expected
 
     save_plan(tmp_path, plan)
     system.save_names(tmp_path, plan)

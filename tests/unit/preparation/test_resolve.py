@@ -26,7 +26,7 @@ from flobc.protocol import plugin_rules
 from flobc.protocol.params import ChainParams
 from flobc.research.experiments.definition import read_experiment
 from flobc.research.experiments.trials import Overrides, list_trials
-from tests.support.chart import get_pod, refuse, render
+from tests.support.chart import list_genesis_arguments, refuse
 from tests.support.command_line import parse_parameters
 from tests.support.settings import resolve_keywords
 
@@ -121,11 +121,13 @@ class WaysIn:
 
     def chart(self, request: Request, root: Path) -> None:
         ends = {"rounds": ROUNDS} if {"dp_epsilon", "schedule"} & set(request) else {}
-        placed = {name: request[name] for name in request if name != "partition"}
-        chain = {"task": SMALL["task"], "seed": SMALL["seed"], "options": write_options(placed | ends)}
-        values = {"chain": chain, "genesis": {"founders": 3, "admission": "allowlist"}, "ratio": "3:4"}
-        arguments = get_pod(render(values | ends), "r1-flobc-genesis")["containers"][0]["args"]
-        self.call("ops", "genesis", "--dir", root, *arguments[arguments.index("--task") :])
+        places = {"trust": "trust", "sync": "sync", "round_timeout": "roundTimeout"}
+        options = {name: value for name, value in request.items() if name not in ("partition", *places)}
+        chain = {"task": SMALL["task"], "seed": SMALL["seed"], "options": write_options(options | ends)}
+        chain |= {key: request[name] for name, key in places.items() if name in request}
+        values = {"chain": chain, "genesis": {"admission": "allowlist"}, "ratio": "3:4"}
+        values["data"] = {"partition": request.get("partition", "")}
+        self.call("ops", "genesis", "--dir", root, *list_genesis_arguments(values | ends))
 
 
 WAYS = [name for name in vars(WaysIn) if not name.startswith("_") and name != "call"]
@@ -195,6 +197,49 @@ def test_every_way_in_gives_the_same_refusal(ways: WaysIn, tmp_path: Path, reque
             getattr(ways, way)(request_, tmp_path / way)
         assert sentence in str(caught.value), way
         assert not (tmp_path / way).exists(), way
+
+
+DELIBERATE = {
+    "admission": "a release admits the trainers of a later scaling",
+    "rounds": "services train until they are told to end",
+    "schedule": "a task's schedule would leave services without an end at a rate of 0",
+    "schedule_rounds": "as for schedule",
+}
+"""The defaults that differ between ``flobc run`` and the chart. docs/operate/kubernetes.md names them."""
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        {"task": "synthetic"},
+        {"task": "synthetic", "partition": "dirichlet:0.5"},
+        {"task": "synthetic", "preset": "paper"},
+        pytest.param({"task": "digits"}, marks=pytest.mark.slow),
+        pytest.param({"task": "digits:sites=4"}, marks=pytest.mark.slow),
+    ],
+    ids=str,
+)
+def test_every_default_is_the_same_in_a_run_a_system_and_a_release(request_: Request) -> None:
+    options = write_options({name: request_[name] for name in request_.keys() - {"task", "partition"}})
+    values = {"chain": {"task": request_["task"], "options": options}, "ratio": "4:4"}
+    values["data"] = {"partition": request_.get("partition", "")}
+    of_chart = parse_parameters(["ops", "genesis", "--dir", "chain", *list_genesis_arguments(values)])
+    given = read_values({**request_, "trainers": 4, "validators": 4})
+
+    run = resolve(given).settings
+    system = resolve(given, purpose="system").settings
+    release = resolve(of_chart, purpose="system").settings
+
+    assert {name for name, item in PARAMETERS.items() if item.get(system) != item.get(release)} == {"admission"}
+    assert {name for name, item in PARAMETERS.items() if item.get(run) != item.get(release)} <= DELIBERATE.keys()
+
+
+@pytest.mark.parametrize("way", ["command_line", "up"])
+def test_invalid_partition_that_leaves_labels_without_a_trainer(ways: WaysIn, tmp_path: Path, way: str) -> None:
+    """tests/unit/charts/test_chart_scripts.py has the same request for the chart."""
+    with pytest.raises(Refused, match="With label:2, the 3 parties have room for 6 of the 10 labels"):
+        getattr(ways, way)({"task": "synthetic:classes=10", "partition": "label:2"}, tmp_path / way)
+    assert not (tmp_path / way).exists()
 
 
 @pytest.mark.parametrize(
@@ -475,5 +520,5 @@ def test_invalid_object_in_place_of_a_text(request_: Request, words: str) -> Non
 
 @pytest.mark.parametrize("given", [{"workers": 2}, {"sizes": "shards"}])
 def test_invalid_study_with_a_value_that_services_cannot_use(given: dict[str, Any]) -> None:
-    with pytest.raises(UsageError, match="service"):
+    with pytest.raises(UsageError, match=r"each service is configured|Only a site knows"):
         resolve({"task": "synthetic", **given}, purpose="study")

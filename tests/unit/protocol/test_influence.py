@@ -223,7 +223,6 @@ def test_a_genesis_gives_each_size_to_its_trainer(tmp_path: Path, capsys: pytest
         ("run --dir chain --trainers 3 --sizes 1,2", "--sizes has 2 numbers, but --trainers is 3"),
         ("run --dir chain --sizes 1,-2", "a whole number for each trainer"),
         ("run --dir chain --sizes shards --weight-by equal", "--sizes has no effect"),
-        ("ops genesis --dir chain --sizes shards", "a number for each trainer"),
     ],
 )
 def test_invalid_request_for_sizes(line, words, tmp_path, capsys, monkeypatch):

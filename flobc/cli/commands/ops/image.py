@@ -81,7 +81,7 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
     if 2 * measured.training_s > timeout_s:
         console.warn(
             f"One round of training took {measured.training_s:.0f} s, and rounds end after {timeout_s:.0f} s by "
-            f'default; set chain.options to ["--round-timeout", "{3 * measured.training_s:.0f}s"] in your values.'
+            f"default; set chain.roundTimeout to {3 * measured.training_s:.0f}s in your values."
         )
     limits = (
         f"{role} {values[role]['resources']['limits']['memory']}" for role in ("trainers", "validators", "genesis")

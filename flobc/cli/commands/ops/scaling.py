@@ -15,6 +15,7 @@ from flobc.cli.click_extensions import argument, bundle, command, flag, option, 
 from flobc.cli.output import Console
 from flobc.cli.release_location import ReleaseLocation, declare_release_options
 from flobc.cli.shared_options import DIR, kafka_option, ledger_option, system_option, timeout_option
+from flobc.cli.training_data import find_coverage
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
 from flobc.extras import require_extras
@@ -95,8 +96,11 @@ def scale(
     scaler = build_scaler(target, timeout_s, console)
     before = {role: scaler.get_replicas(role) for role in wanted}
     local_scaler.scale(scaler, wanted, timeout_s)
+
     shown = "; ".join(f"{show_running(now, role)}, {before[role]} before" for role, now in wanted.items())
-    console.answer({"before": before, "now": wanted}, f"{shown}.")
+    coverage = find_coverage(target.root, target.release)
+    hint = "" if coverage is None else f"Training data: {coverage.describe()}."
+    console.answer({"before": before, "now": wanted}, f"{shown}.", hint=hint)
 
 
 def show_running(count: int, role: str) -> str:

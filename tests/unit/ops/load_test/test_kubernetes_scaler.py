@@ -60,6 +60,20 @@ def test_numbers_are_of_trainers_and_not_of_pods(api: KubeApi, scaler: Kubernete
     assert api.patches == [(f"{RELEASE}-trainer", 3)]
 
 
+def test_groups_count_as_trainers_and_keep_their_size(api: KubeApi, scaler: KubernetesScaler) -> None:
+    api.add_group("noisy", 2)
+    assert scaler.get_replicas("trainer") == 8
+    with pytest.raises(UsageError, match="groups of release lab have 2 trainers, so 1 are not possible"):
+        scaler.set_replicas("trainer", 1)
+
+    scaler.set_replicas("trainer", 5)
+    assert api.patches == [(f"{RELEASE}-trainer", 3)]
+
+    api.settle("trainer")
+    api.settle("trainer-noisy", ready=1)
+    assert not scaler.is_ready("trainer")
+
+
 def test_what_is_so_already_is_not_patched_and_needs_no_right(api: KubeApi, scaler: KubernetesScaler) -> None:
     api.add_autoscaler("grow", f"{RELEASE}-trainer")
     scaler.set_replicas("trainer", 6)

@@ -1,0 +1,80 @@
+"""The genesis Job divides the data as the trainers will, so that it refuses what ``flobc run`` refuses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import cache, partial
+
+from flobc.config.directories import get_data_directory
+from flobc.config.shard_assignment import ShardAssignment
+from flobc.errors import UsageError
+from flobc.learning.data.partitioning import BY_SITE
+from flobc.learning.task_api.capabilities import PartitionedTask, has_capability
+from flobc.learning.tasks.registry import get_agreed_task
+from flobc.ops.k8s_jobs.release_values import ReleaseValues
+from flobc.ops.release_data import Division
+from flobc.preparation.data_shards import build_training_shards
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.params import get_sizes
+from flobc.research.attacks.attacker_builder import fit_attack
+from flobc.research.attacks.registry import parse_service_attack
+
+
+def divide_data(
+    genesis: Genesis, values: ReleaseValues, settings: Mapping[str, str], before: Division | None
+) -> Division:
+    """Return how the values divide the data, after checking that this division and the groups' attacks are possible.
+
+    Args:
+        genesis: The chain's genesis.
+        values: The release's values.
+        settings: The text entries of the chain's ConfigMap: ``shards``, ``partition`` and ``validator-partition``.
+        before: The division that is in force, or None for a new chain.
+
+    Raises:
+        UsageError: If the data does not fit the partition or an attack, or the chain forbids this division.
+    """
+    groups = [f"{each.group}={each.count}" for each in values.trainer_sets if each.group]
+    division = Division(values.shards or int(settings["shards"]), groups)
+    attacks = [parse_service_attack(each.attack).attack for each in values.trainer_sets if each.attack]
+    if before is not None:
+        _validate_change(genesis, settings, before, division)
+    if genesis.params.privacy.noise and values.has_data and values.trainers > division.shards:
+        raise UsageError(
+            f"{values.trainers} trainers would share {division.shards} shards, so two of them would each reveal "
+            "something about the same examples; with differential privacy, run at most one trainer for each shard."
+        )
+
+    if division == before and not attacks:
+        return before  # an ordinary upgrade need not load the task and its data
+    if not values.has_data:
+        print("this Job has no access to the trainers' data, so only they will check its division")
+        return division
+
+    task = get_agreed_task(genesis.task, genesis.code)
+    seed = int(values.fixed["chain.seed"])
+    assignment = ShardAssignment(0, division.shards, settings["partition"], seed, get_data_directory())
+    get_shards = cache(partial(build_training_shards, task, assignment))
+    for attack in attacks:
+        fit_attack(attack, task, get_shards, 0)
+
+    if has_capability(task, PartitionedTask):  # only its trainers know the sizes of its shards
+        return division
+    return replace(division, sizes=get_shards().count_examples())
+
+
+def _validate_change(genesis: Genesis, settings: Mapping[str, str], before: Division, division: Division) -> None:
+    """Refuse to give examples to other trainers if the chain depends on who has them."""
+    if genesis.params.privacy.noise and division != before:
+        raise UsageError(
+            "Another data.shards or trainers.groups would give examples to a trainer whose privacy account does not "
+            "cover their earlier use; restore these values, or install another release for a new chain."
+        )
+
+    has_sites = settings["validator-partition"] == BY_SITE or bool(get_sizes(genesis.params))
+    if has_sites and division.shards != before.shards:
+        raise UsageError(
+            f"data.shards is {division.shards}, but the chain's agreed sizes or sites are those of {before.shards} "
+            "shards; restore it, or install another release for a new chain."
+        )
