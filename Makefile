@@ -26,7 +26,7 @@ ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
 LOCKS := $(patsubst %,requirements/%.txt,uv user lock torch)
 
-.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors site charts dashboards images kind-up up scale load down kind-down lock clean
+.PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors stored site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -120,7 +120,7 @@ e2e-kind: $(READY) ## the first install and skaffold, on a new kind cluster with
 release-check: $(READY) ## every check that exists; resumes after the parts that have passed; PARTS="soak zoo" chooses
 	@$(BIN)/python -m tools.release_check $(PARTS)
 
-version: $(READY) ## set the version everywhere, and store this release's files in tests/releases: make version VERSION=1.2.0
+version: $(READY) ## set the version everywhere: make version VERSION=1.2.0
 	@$(BIN)/python -m tools.version "$(VERSION)"
 
 cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba
@@ -150,6 +150,12 @@ docs: $(READY) ## what docs show of the code: diagrams and tables
 
 vectors: docs ## the layouts in spec/, and the vectors of masks, studies and the results page
 	@$(BIN)/python -m tests.vectors.make_studies
+
+stored: docs ## all stored chains, files and vectors of a protocol version that no release has yet
+	$(BIN)/python -m tests.chains.make_chains --all
+	$(BIN)/python -m tests.releases.files
+	$(BIN)/python -m tests.vectors.make_encoding
+	$(BIN)/python -m tests.vectors.make_studies
 
 site: $(READY) ## the documentation as a web site, in build/site
 	@$(BIN)/python -m tools.site

@@ -58,7 +58,7 @@ def compute_accuracy(outcome: Outcome) -> float:
 
 def list_named(outcome: Outcome) -> set[int]:
     """Return the trainers with the notice ``slowed``."""
-    return {number for number in range(6) if f"trainer {number} worked against" in " ".join(outcome.notices)}
+    return {number for number in range(6) if f"trainer-{number} worked against" in " ".join(outcome.notices)}
 
 
 def count_notices() -> None:

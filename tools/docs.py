@@ -16,8 +16,6 @@ from flobc.preparation.presets import PRESETS
 from flobc.preparation.resolve import list_preset_values
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
 from flobc.protocol.parameter_fields import Condition
-from flobc.protocol.releases import RELEASES
-from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
 from tools import layouts, sizing
 from tools.generated import ROOT, write_or_check
 
@@ -114,24 +112,6 @@ def draw_phases() -> str:
     return "```mermaid\n" + "\n".join(lines) + "\n```"
 
 
-COMPATIBILITY = ROOT / "docs" / "reference" / "compatibility.md"
-_RELEASE_TABLE = re.compile(r"^\| release \| protocol .*\n(\|.*\n)+", re.MULTILINE)
-
-
-def build_release_table() -> str:
-    """Return a row for each release, newest first, and one for this source if it has other versions."""
-    current = {"protocol": PROTOCOL_VERSION, **FORMATS}
-    rows = dict(reversed(RELEASES.items()))
-    if next(iter(rows.values()), None) != current:
-        rows = {"not yet released": current, **rows}
-    lines = [
-        ("release", *(name.removeprefix("flobc-") for name in current)),
-        ["---"] * (1 + len(current)),
-        *((release, *(str(versions.get(name, "")) for name in current)) for release, versions in rows.items()),
-    ]
-    return "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
-
-
 def main(arguments: list[str]) -> int:
     """Write the pages. With ``--check``, compare them and return 1 if one differs."""
     fresh = {
@@ -139,7 +119,6 @@ def main(arguments: list[str]) -> int:
         ROOT / "spec" / "LAYOUTS.md": layouts.build_page(),
         SIZES: sizing.build_page(),
         ROUNDS: _DIAGRAM.sub(draw_phases(), ROUNDS.read_text(), count=1),
-        COMPATIBILITY: _RELEASE_TABLE.sub(build_release_table(), COMPATIBILITY.read_text(), count=1),
     }
     return write_or_check(fresh, arguments, "make docs")
 

@@ -7,14 +7,13 @@ from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.log_recovery import LockedRound
 from flobc.protocol.consensus.state_proofs import StateLeaf, StateProof
-from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Record
-from flobc.protocol.releases import LAYOUTS
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.study_proof.proof import StudyProof
 from flobc.study_proof.records import RecordBody
+from tools.layout_description import describe_layouts
 
 _HEAD = f"""# Layouts
 
@@ -43,10 +42,6 @@ def build_page() -> str:
     studies = describe_layouts(StudyProof, *get_args(RecordBody))
     own = {name: fields for name, fields in studies.items() if chains.get(name) != fields}
     lines = [_HEAD, *_list_lines("Chains", chains), *_list_lines("Studies", own)]
-    for version, layouts in LAYOUTS.items():
-        other = {name: fields for name, fields in layouts.items() if fields not in (chains.get(name), own.get(name))}
-        if other:
-            lines += _list_lines(f"What differs in version {version}", other)
     return "\n".join(lines)
 
 

@@ -1,56 +1,40 @@
-"""Set the version of the next release everywhere, and store what later releases must read.
+"""Set the version of the next release everywhere.
 
 Usage: python -m tools.version VERSION
 
-A version without a tag can be set again, which replaces its stored files.
+A version without a tag can be set again.
 """
 
-import json
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from flobc.protocol.best_model import BestModel
-from flobc.protocol.blocks import Block
-from flobc.protocol.earlier_encodings import describe_layouts
-from flobc.protocol.releases import LAYOUTS, RELEASES
-from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION, RELEASE
-from flobc.study_proof.records import Proposal
+from flobc.protocol.versions import PAGE_FORMAT, PROTOCOL_VERSION, RELEASE, RELEASES, Release
 from flobc.version import __version__
 from tools.generated import ROOT
 
-VERSIONED = (Proposal, Block, Checkpoint, BestModel)
-"""The classes that a model's or a study's folder holds, in the layouts of its protocol version."""
-RECORD = "flobc/protocol/releases.py"
+RECORD = "flobc/protocol/versions.py"
 CHANGELOG = "CHANGELOG.md"
 _UNRELEASED = "## Unreleased\n"
 _NAMING = ("Makefile", "README.md", "flobc/version.py", "charts/*/Chart.yaml", "charts/*/ci/*.yaml", "docs/**/*.md")
 _BEFORE_VERSION = r'(__version__ = "|appVersion: "|flobc-[$\w]+:|TAG=|TAG \?= |the tag `)'
-_GENERATORS = ("tools.docs", "tools.charts", "tests.releases.files")
+_GENERATORS = ("tools.docs", "tools.charts")
 
 
 def build_record(text: str, version: str) -> str:
     """Return the text of ``RECORD`` with this source as the release ``version``. **Raises** ValueError."""
-    earlier = {name: versions for name, versions in RELEASES.items() if name != version}
+    earlier = {name: release for name, release in RELEASES.items() if name != version}
     if any(_parse(name) > _parse(version) for name in earlier):
         raise ValueError(f"The release {list(earlier)[-1]} is later than {version}; choose a higher version.")
-    for name, versions in earlier.items():
-        if _parse(name)[0] == _parse(version)[0] and versions["protocol"] != PROTOCOL_VERSION:
+    for name, release in earlier.items():
+        if _parse(name)[0] == _parse(version)[0] and release.protocol != PROTOCOL_VERSION:
             raise ValueError(f"The release {name} has another protocol version; choose a new major version.")
-    layouts = {number: LAYOUTS[number] for number in (versions["protocol"] for versions in earlier.values())}
-    current = describe_layouts(*VERSIONED)
-    if layouts.setdefault(PROTOCOL_VERSION, current) != current:
-        raise ValueError(f"The layouts differ from those of protocol version {PROTOCOL_VERSION}; raise it.")
-    releases = {**earlier, version: {"protocol": PROTOCOL_VERSION, **FORMATS}}
-    for name, value in (("RELEASES", releases), ("LAYOUTS", layouts)):
-        code = json.dumps(value).replace("[", "(").replace("]", ",)")
-        code = re.sub(r'"(\d+)":', r"\1:", code)
-        text = re.sub(rf'(?ms)^({name}: [^=]*= ).*?(?=\n""")', rf"\g<1>{code}", text, count=1)
-    command = [sys.executable, "-m", "ruff", "format", "--stdin-filename", RECORD]
-    return subprocess.run(command, input=text, capture_output=True, text=True, check=True, cwd=ROOT).stdout
+
+    releases = {**earlier, version: Release(PROTOCOL_VERSION, PAGE_FORMAT)}
+    lines = "".join(f'    "{name}": {release!r},\n' for name, release in releases.items())
+    return re.sub(r"(?ms)^(RELEASES = \{\n).*?(?=^\})", rf"\g<1>{lines}", text, count=1)
 
 
 def list_changes(version: str) -> Iterator[tuple[Path, str]]:
@@ -84,7 +68,7 @@ def main(version: str) -> int:
     try:
         changes = dict(list_changes(version))
         if _git("tag", "--list", f"v{version}"):
-            raise ValueError(f"The release {version} has a tag, so its files stay; choose a higher version.")
+            raise ValueError(f"The release {version} has a tag; choose a higher version.")
         if _git("status", "--porcelain", "--untracked-files=no"):
             raise ValueError("The repository has changes; commit them, so that the version gets its own commit.")
     except ValueError as error:
@@ -97,7 +81,7 @@ def main(version: str) -> int:
             _git("checkout", "--", ".")
             print(f"{module} has failed, so the version is still {__version__}.", file=sys.stderr)
             return 1
-    print(f"The version is {version}. Commit it with the new file in tests/releases, and run make release-check.")
+    print(f"The version is {version}. Commit it, and run make release-check.")
     return 0
 
 

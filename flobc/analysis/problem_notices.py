@@ -12,6 +12,7 @@ finds their notices in the state. If a chain has sites, the findings of ``site_t
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -154,14 +155,16 @@ class Notice:
     sentences: str
 
     def list_names(self, annotations: Annotations) -> list[str]:
-        """Return the parties' names: that of the site, or of the trainer, or else its key."""
-        sites = {site.trainer: site.name for site in annotations.sites}
-        return [sites.get(key) or annotations.names.get(key, f"trainer {short_id(key)}") for key in self.parties]
+        """Return the parties' names, or else the beginnings of their keys."""
+        return [annotations.names.get(key, f"trainer {short_id(key)}") for key in self.parties]
 
     def describe(self, annotations: Annotations) -> str:
         """Return the text for people, with the evidence."""
         names = self.list_names(annotations)
-        value = shlex.quote(",".join(name.removeprefix("trainer ") for name in names))
+        # Options take a site's label as the data spells it, or a trainer's number.
+        sites = {site.trainer: site.name for site in annotations.sites}
+        options = (sites.get(key, name) for key, name in zip(self.parties, names, strict=True))
+        value = shlex.quote(",".join(re.sub(r"^trainer-(?=\d+$)", "", option) for option in options))
         text = self.sentences.format(", ".join(names), value)
         return (
             f"{text} {_PLAN_ADVICE[self.cause]}" if annotations.study is None and self.cause in _PLAN_ADVICE else text

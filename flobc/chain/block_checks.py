@@ -37,9 +37,7 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
 def require_blocks(reader: ChainReader) -> list[Header]:
     """Check all that needs no rule of a round: the blocks from 1 on, the stored models, and the log's checksums.
 
-    So this works for the chains of all earlier releases (CHAIN-40). Return the headers.
-
-    **Raises** VerificationError, DataError.
+    Return the headers. **Raises** VerificationError, DataError.
     """
     client = LightClient(reader.genesis)
     headers = []

@@ -11,7 +11,7 @@ from flobc.protocol.genesis import Genesis, decode_genesis
 _MAX_BYTES = 1 << 28
 
 
-def load_genesis_file(path: Path, release: str | None = None, *, reads_earlier: bool = False) -> Genesis:
+def load_genesis_file(path: Path, release: str | None = None) -> Genesis:
     """Return the genesis in a file; see ``decode_genesis``. **Raises** DataError.
 
     Symbolic links are followed, because Kubernetes mounts files as links.
@@ -24,6 +24,6 @@ def load_genesis_file(path: Path, release: str | None = None, *, reads_earlier: 
     if data is None:
         raise DataError(sentence.format(path, "there is no such file"))
     try:
-        return decode_genesis(data, str(path), release, reads_earlier=reads_earlier)
+        return decode_genesis(data, str(path), release)
     except RemoteProtocolError as error:
         raise DataError(sentence.format(path, error)) from error

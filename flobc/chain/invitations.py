@@ -105,17 +105,17 @@ def _read_invited(text: bytes) -> Invited:
     return Invited(invitation, secret)
 
 
-def build_join(genesis: Genesis, trainer: Identity, invited: Invited | None) -> Join:
+def build_join(genesis: Genesis, trainer: Identity, name: str, invited: Invited | None) -> Join:
     """Return a trainer's signed request to join, countersigned by the invitation's key if there is an invitation."""
     chain = get_chain_id(genesis)
-    join = Join(chain, trainer.public_key, None if invited is None else invited.invitation)
+    join = Join(chain, trainer.public_key, name, None if invited is None else invited.invitation)
     if invited is not None:
-        message = countersigning_bytes(chain, trainer.public_key, invited.invitation.invite_key)
+        message = countersigning_bytes(chain, trainer.public_key, invited.invitation.invite_key, name)
         join = dataclasses.replace(join, countersignature=invited.secret.sign(message))
     return sign(join, trainer)
 
 
-def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> Join | None:
+def find_join(genesis: Genesis, trainer: Identity, name: str, invitation: Path | None) -> Join | None:
     """Return a trainer's request to join, or None if the genesis already contains the trainer.
 
     Only the chain's state tells whether it will be granted (``find_health_issue``). **Raises** like
@@ -123,7 +123,7 @@ def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> J
     """
     if trainer.public_key in genesis.trainers:
         return None
-    return build_join(genesis, trainer, None if invitation is None else load_invitation(invitation, genesis))
+    return build_join(genesis, trainer, name, None if invitation is None else load_invitation(invitation, genesis))
 
 
 def find_health_issue(state: ChainState, join: Join) -> str | None:

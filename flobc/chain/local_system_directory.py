@@ -31,8 +31,6 @@ CHECKPOINT = "checkpoint"
 _BEST_HEADERS = "best/headers"
 _BEST_MODELS = "best/models"
 _MAX_HEADERS_BYTES = 1 << 28
-NAMES = "names.json"
-"""File with the trainers' names by public key, for web pages and reports."""
 VALIDATORS = "validators"
 """File with the validators' addresses, one in each line. Services read it while they run."""
 ROLES = ("ledger", "validator", "trainer", "explorer")

@@ -7,18 +7,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.annotations import Annotations, SiteNodes
-from flobc.chain.local_system_directory import NAMES, is_system_directory, load_plan
+from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis, load_settings
 from flobc.chain.seeded_keys import derive_identity
 from flobc.config.attack_notation import name_attackers
+from flobc.config.process_names import name_by_number
 from flobc.errors import DataError, UsageError
 from flobc.text.formatting import show_text
-
-_MAX_BYTES = 1 << 24
-_MAX_NAME = 60
 
 
 def find_last_height(path: Path) -> int | None:
@@ -31,25 +29,31 @@ def find_last_height(path: Path) -> int | None:
 
 
 def find_annotations(path: Path) -> Annotations:
-    """Return what a run's or system's directory says about its chain; nothing for other paths. **Raises** DataError."""
+    """Return what a run's or system's directory says about its chain; nothing for other paths.
+
+    Its names are only those of the genesis. **Raises** DataError.
+    """
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
-    settings = load_settings(path, load_genesis(path).params)
+    genesis = load_genesis(path)
+    settings = load_settings(path, genesis.params)
     sites = load_sites(path)
     try:
         attackers = name_attackers(settings.attacks, settings.trainers, [site.name for site in sites])
     except UsageError:  # without the file of the sites, their names say nothing, but the chain can still be shown
         attackers = {}
-    attacks = {f"trainer {index}": name for index, name in attackers.items()}
+
     is_system = is_system_directory(path)
-    if is_system:
-        names = load_names(path / NAMES)
+    if sites:
+        keys = {index: site.trainer for index, site in enumerate(sites)}
+    elif is_system:  # its keys are secret, but its genesis names the trainers by their numbers
+        by_name = {name: key for key, name in genesis.names.items()}
+        keys = {index: by_name[name] for index in attackers if (name := name_by_number("trainer", index)) in by_name}
     else:
-        keys = (derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers))
-        names = {key: f"trainer {index}" for index, key in enumerate(keys)}
-    by_key = {key: attacks[name] for key, name in names.items() if name in attacks}
-    names |= {site.trainer: site.name for site in sites}
-    return Annotations(names, by_key, find_last_height(path), None if is_system else path, sites=sites)
+        keys = {index: derive_identity(settings.seed, "trainer", index).public_key for index in attackers}
+
+    attacks = {keys[index]: attack for index, attack in attackers.items() if index in keys}
+    return Annotations(genesis.names, attacks, find_last_height(path), None if is_system else path, sites=sites)
 
 
 def save_sites(root: Path, sites: Sequence[SiteNodes]) -> None:
@@ -79,18 +83,3 @@ def load_sites_file(path: Path) -> tuple[SiteNodes, ...]:
     if sites is None:
         raise DataError(f"There is no file {path} with the chain's sites; check the path.")
     return sites
-
-
-def load_names(path: Path) -> dict[bytes, str]:
-    """Return names by public key from a JSON file such as ``{"KEY": "trainer 0"}``; nothing if there is no file.
-
-    **Raises** DataError if the file has another form.
-    """
-    data = read_regular(path, _MAX_BYTES)
-    try:
-        content = json.loads(data or b"{}")
-        return {bytes.fromhex(key): show_text(str(name))[:_MAX_NAME] for key, name in content.items()}
-    except (ValueError, AttributeError) as error:
-        raise DataError(
-            f'The names in {path} cannot be read ({error}); write them as {{"PUBLIC KEY": "NAME"}}.'
-        ) from error

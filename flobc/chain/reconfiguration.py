@@ -22,6 +22,7 @@ from flobc.learning.task_api.train_settings import (
 from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.topics import Topic
 from flobc.protocol.configuration import Configuration, Plan
+from flobc.protocol.consensus.node_names import get_names, name_added_nodes
 from flobc.protocol.consensus.reconfiguration import count_approvals, list_unconfirmed, validate_plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
@@ -48,7 +49,8 @@ Say = Callable[[str], None]
 class Changes:
     """Validators and trainers to add and to remove, as public keys, and new agreed sizes; 0 ends an agreement.
 
-    ``training`` and ``known_to_differ`` replace the chain's, unless they are None.
+    ``training`` and ``known_to_differ`` replace the chain's, unless they are None. ``names`` needs the name of each
+    added node that was never a member, and may have those of any other keys.
     """
 
     add_validators: Collection[bytes] = ()
@@ -58,6 +60,7 @@ class Changes:
     sizes: Mapping[bytes, int] = dataclasses.field(default_factory=dict)
     training: TrainSettings | None = None
     known_to_differ: Collection[bytes] | None = None
+    names: Mapping[bytes, str] = dataclasses.field(default_factory=dict)
 
 
 def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan:
@@ -65,7 +68,8 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
 
     The agreed sizes and the trainers known to differ are the chain's with the changes, whichever ``params`` has.
 
-    **Raises** UsageError if a member to remove is none, if a member to add is one, or if the chain could not run.
+    **Raises** UsageError if a member to remove is none, if a member to add is one or has no name, or if the chain
+    could not run.
     """
     members = {"validator": state.validators, "trainer": state.core.trainers}
     for role, keys in (("validator", changes.add_validators), ("trainer", changes.add_trainers)):
@@ -86,11 +90,27 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
         configuration=Configuration(tuple(sorted(validators)), params, training),
         admitted=tuple(sorted(set(changes.add_trainers))),
         removed=tuple(sorted(set(changes.remove_trainers))),
+        names=_find_new_names(state, changes),
     )
     validate_plan(state, plan)
     if len(encode_record(Approve(state.chain, state.validators[0], 0, plan))) > MAX_RECORD_BYTES:
         raise UsageError("The plan names too many trainers for one record of the log; divide it into several plans.")
     return plan
+
+
+def _find_new_names(state: ChainState, changes: Changes) -> dict[bytes, str]:
+    """Return the names of the added nodes that have none yet. **Raises** UsageError if one is missing."""
+    known = get_names(state.genesis, state.core)
+    new = [key for key in (*changes.add_validators, *changes.add_trainers) if key not in known]
+    for key in new:
+        if key not in changes.names:
+            raise UsageError(f"The new node {key.hex()} needs a name; add it as NAME=KEY.")
+    return {key: changes.names[key] for key in new}
+
+
+def name_planned(state: ChainState, plan: Plan) -> dict[bytes, str]:
+    """Return the names of all nodes, as they would be if the plan were carried out now."""
+    return get_names(state.genesis, state.core) | name_added_nodes(state.genesis, state.core, plan)
 
 
 def _change_sizes(state: ChainState, changes: Changes, params: ChainParams) -> ChainParams:
@@ -173,7 +193,9 @@ def describe_progress(state: ChainState, plan: Plan) -> str:
         return f"{count_approvals(state, plan)} of the {state.quorum} validators that must approve it have done so"
     unconfirmed = list_unconfirmed(state)
     if unconfirmed:
-        return f"it waits for the new validators {', '.join(map(short_id, unconfirmed))} to start and confirm it"
+        names = name_planned(state, plan)
+        waited = ", ".join(names.get(key, short_id(key)) for key in unconfirmed)
+        return f"it waits for the new validators {waited} to start and confirm it"
     return "it waits for the blocks that decide the updates from before it"
 
 
@@ -202,9 +224,9 @@ def wait_for_plan(
 
 
 def approve_validators(
-    genesis: Genesis, ledger: LedgerPeer, log: Topic, wanted: Iterable[bytes], keys: Iterable[Identity]
+    genesis: Genesis, ledger: LedgerPeer, log: Topic, wanted: Mapping[bytes, str], keys: Iterable[Identity]
 ) -> Plan | None:
-    """Approve that exactly ``wanted`` are the validators, for a party that holds the ``keys`` of a quorum.
+    """Approve that exactly the keys in ``wanted`` are the validators, with these names. ``keys`` must be a quorum.
 
     Return the plan, or None if these are the validators already. In that case, approvals of any other plan are
     withdrawn, because they belong to an earlier call that did not finish.
@@ -215,8 +237,7 @@ def approve_validators(
     state = read_certified_state(genesis, ledger)
     own = [key for key in keys if key.public_key in state.validators]
     present = set(state.validators)
-    wanted = set(wanted)
-    if wanted == present:
+    if wanted.keys() == present:
         approving = [key for key in own if key.public_key in state.core.approvals]
         send_approvals(log, state, None, approving)
         return None
@@ -225,7 +246,7 @@ def approve_validators(
             f"Only {len(own)} of the chain's {len(present)} validators have their keys here, but {state.quorum} must "
             "approve a change; propose it with flobc ops reconfigure, and approve it with the other validators' keys."
         )
-    plan = build_plan(state, Changes(wanted - present, present - wanted), state.params)
+    plan = build_plan(state, Changes(wanted.keys() - present, present - wanted.keys(), names=wanted), state.params)
     send_approvals(log, state, plan, own)
     return plan
 
@@ -239,6 +260,9 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
     differed, differing = (params.scoring.known_to_differ for params in both)
     resized = [key for key in sorted(old | new) if old.get(key) != new.get(key)]
     trainers = {*state.core.trainers, *plan.admitted}.difference(plan.removed)
+    changed = {*state.validators}.symmetric_difference(validators).union(plan.admitted, plan.removed, resized)
+    changed |= {*differed}.symmetric_difference(differing)
+    names = name_planned(state, plan)
     return {
         "chain": plan.chain.hex(),
         "validators": len(validators),
@@ -252,6 +276,7 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
         "changed_sizes": [f"{key.hex()}: {old.get(key, 'claimed')} -> {new.get(key, 'claimed')}" for key in resized],
         "now_known_to_differ": [key.hex() for key in differing if key not in differed],
         "no_longer_known_to_differ": [key.hex() for key in differed if key not in differing],
+        "names": {key.hex(): names[key] for key in sorted(changed) if key in names},
         "influence": describe_influence(plan.configuration.params, trainers),
     }
 

@@ -40,7 +40,7 @@ from flobc.learning.task_api.train_settings import TrainSettings, list_train_set
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import Genesis, decode_genesis, validate_recorded_genesis
+from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams, omit_agreements
 from flobc.protocol.versions import describe_format, find_release, omit_format, read_format
@@ -280,7 +280,7 @@ def require_usable(genesis: Genesis | None, name: str) -> Genesis:
     if genesis is None:
         raise DataError(f"The ledger at {name} has no genesis; use another ledger.")
     try:
-        validate_recorded_genesis(genesis)
+        validate_genesis(genesis)
     except UsageError as error:
         raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
     return genesis

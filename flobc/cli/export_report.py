@@ -9,7 +9,6 @@ from typing import Any
 from flobc.chain.update_readers import describe_readers
 from flobc.cli.inventory_report import show_verdict
 from flobc.cli.model_report import describe_study, show_study, show_writer
-from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.rules.recomputing import describe_recomputed
 from flobc.studies.site.study_export import ExportReport
 from flobc.studies.site.study_results import Delivery, describe_absence
@@ -62,14 +61,6 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
     yield "page and tables", "not checked" if report.unchecked else "follow from these reports"
     yield "written by", show_writer(report.release, report.deliveries[0].outcome.study.genesis.version)
     yield "not proved", "that a site's statistics are true, and which code, data and noise it really used"
-
-
-def list_export_warnings(report: ExportReport) -> Iterator[str]:
-    """Yield a sentence for each part of the folder that was not checked."""
-    yield from report.unchecked
-    protocol = report.deliveries[0].outcome.study.genesis.version
-    if not is_current(protocol) and any(delivery.has_chain for delivery in report.deliveries):
-        yield f"The chain's blocks were checked, but its log was not replayed: it has {describe_protocol(protocol)}."
 
 
 def _list_absences(delivery: Delivery) -> dict[str, str]:

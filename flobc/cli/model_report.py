@@ -99,7 +99,7 @@ def list_model_warnings(report: ModelReport) -> Iterator[str]:
 
 
 def _name(report: ModelReport, key: bytes) -> str:
-    return short_id(key) if report.study is None else report.study.names[key]
+    return report.genesis.names.get(key) or short_id(key)
 
 
 def describe_study(study: StartedStudy, statuses: Mapping[str, Status]) -> dict[str, Any]:

@@ -8,10 +8,11 @@ import logging
 import sqlite3
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
+from flobc.chain.node_names import read_names
 from flobc.chain.readers import ChainReader, SeenBlock
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.sqlite_index import Index, IndexedBlock
@@ -103,6 +104,8 @@ class Indexer:
         self._waiting: list[IndexedBlock] = []
         self.core: CoreState | None = None
         """The newest valid core state that the source has given."""
+        self.names: Mapping[bytes, str] = reader.genesis.names
+        """The names of the nodes that are known so far. A new name makes a new mapping."""
         self._is_own_past = index.height == 0
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-explorer", daemon=True)
@@ -149,6 +152,8 @@ class Indexer:
         target = self._reader.read_height()
         if not self._is_own_past:
             self._require_own_past()
+            with closing(self._reader.reopen()) as reader:  # a chain that has ended sends no further state
+                self._add_names(read_names(reader))
         self._target = target  # from now on, pages may say that the index is up to date
         if self._index.height >= self._target:
             self._trouble = None
@@ -198,6 +203,8 @@ class Indexer:
         self._parent = compute_header_digest(seen.block.header)
         core = seen.core if defect is None else None  # do not use the state in an invalid block
         self.core = core or self.core
+        if core is not None:
+            self._add_names(core.names)
         seen_s = time.time() if is_new else None
         self._waiting.append(
             IndexedBlock(height, seen.block, core, defect, seen_s, self._client.get_configuration(height))
@@ -211,6 +218,10 @@ class Indexer:
         if height == target:
             # blocks made during catch-up have no known arrival time
             self._target = max(height, self._reader.read_height())
+
+    def _add_names(self, names: Mapping[bytes, str]) -> None:
+        if not names.keys() <= self.names.keys():
+            self.names = {**self.names, **names}
 
     def _enter(self) -> None:
         """Add the waiting blocks to the index and notify listeners."""

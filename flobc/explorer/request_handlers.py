@@ -18,13 +18,14 @@ from flobc.analysis.contribution import find_obstacle
 from flobc.analysis.contribution_statement import MEANING, TITLES, choose_extremes, describe_range, list_cells
 from flobc.chain.influence_bounds import describe_influence
 from flobc.chain.update_readers import describe_readers
+from flobc.config.process_names import list_process_names
 from flobc.errors import VerificationError
 from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult
 from flobc.explorer.sqlite_index import Row, describe_outcome
 from flobc.explorer.standings import describe_standing
 from flobc.explorer.state import Explorer
-from flobc.explorer.svg_charts import SHORT_DIGITS, Bar, Series, draw_bars, draw_chart
+from flobc.explorer.svg_charts import Bar, Series, draw_bars, draw_chart
 from flobc.learning.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, UpdateProof, compute_header_digest, find_update_proof
 from flobc.protocol.consensus.erasure import count_forgetting
@@ -79,15 +80,21 @@ def read_query(request: Request) -> str:
     return request.query_params.get("q", "")[:MAX_QUERY].strip().removeprefix("#").strip()
 
 
+def _find_named(explorer: Explorer, name: str) -> list[SearchResult]:
+    """Return the nodes that have or asked for this name. A study's site is found as its trainer."""
+    annotations = explorer.annotations
+    validators = set(explorer.reader.light_client.list_validators())
+    results = []
+    for key, own in annotations.names.items():
+        role = "validator" if key in validators else "trainer"
+        if name in (own, *list_process_names(own)) and (role == "trainer" or annotations.study is None):
+            results.append(SearchResult(role, own, f"/{role}s/{key.hex()}"))
+    return results
+
+
 def search(explorer: Explorer, text: str) -> list[SearchResult]:
-    """Return everything that matches ``query``: a height, a site, or the first digits of a digest, id or key."""
-    study = explorer.annotations.study
-    members = () if study is None else study.members
-    results = [
-        SearchResult("trainer", item.name, f"/trainers/{item.trainer.hex()}")
-        for item in members
-        if item.name == text.lower()
-    ]
+    """Return everything that matches ``text``: a height, a name, or the first digits of a digest, id or key."""
+    results = _find_named(explorer, text.lower())
     if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
         results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
     digits = text.lower().removeprefix("0x")
@@ -102,6 +109,11 @@ def search(explorer: Explorer, text: str) -> list[SearchResult]:
     for key in explorer.queries.find_trainers(digits):
         results.append(SearchResult("trainer", key.hex(), f"/trainers/{key.hex()}"))
     return results + explorer.queries.search(digits)
+
+
+def shorten_name(name: str) -> str:
+    """Return a name that fits into a chart. It keeps its end, because the pods of a release differ only there."""
+    return name if len(name) <= MAX_NAME else f"\N{HORIZONTAL ELLIPSIS}{name[1 - MAX_NAME :]}"
 
 
 def is_own_page(request: Request) -> bool:
@@ -284,9 +296,9 @@ class Pages:
         explorer = self._explorer
         start = max(first, last + 1 - count_summable(explorer.index, last))
         statement = read_statement(explorer.reader.genesis, explorer.index, start, last)
-        names = explorer.annotations.names
+        annotations = explorer.annotations
         bars = [
-            Bar(names.get(item.trainer, item.trainer.hex()[:SHORT_DIGITS])[:MAX_NAME], item.value, item.error or 0.0)
+            Bar(shorten_name(annotations.get_name(item.trainer)), item.value, item.error or 0.0)
             for item in choose_extremes(statement.contributions)
         ]
         return self._answer(
@@ -338,7 +350,7 @@ class Pages:
         )
 
     async def search(self, request: Request) -> Response:
-        """Search for a height, or the first digits of a digest, id or key."""
+        """Search for a height, a name, or the first digits of a digest, id or key."""
         query = read_query(request)
         results = search(self._explorer, query)
         if len(results) == 1:

@@ -34,6 +34,7 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import SCORE_ONE, get_chain_id, has_scores
 from flobc.protocol.joint_scoring import count_doubted
+from flobc.protocol.names import is_numbered
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.roles.light_client import LightClient
@@ -148,7 +149,8 @@ class Explorer:
 
     - ``is_trusted``: whether the genesis comes from the operator and not from the ledgers.
     - ``directory``: where the index is stored. By default, it is in a temporary directory.
-    - ``annotations``: names and attacks of nodes, the height at which training ends, and the chain's study.
+    - ``annotations``: what trainers do on purpose, the height at which training ends, and the chain's study. The
+      explorer takes all names from the chain itself.
 
     **Raises** UsageError if the directory cannot be used.
     """
@@ -163,7 +165,7 @@ class Explorer:
     ) -> None:
         self.reader = reader
         self.meter = meter
-        self.annotations = annotations
+        self._annotations = annotations
         genesis = reader.genesis
         name = genesis.metric_name
         title = name[0].upper() + name[1:]
@@ -179,6 +181,7 @@ class Explorer:
         self.follower.on_change = self._on_change
         meter.set("flobc_web_viewers", 0)
         self._templates = build_environment()
+        self._templates.tests["numbered"] = is_numbered
         self._templates.globals |= {
             "chain": get_chain_id(genesis),
             "genesis": genesis,
@@ -188,7 +191,6 @@ class Explorer:
             "count_doubted": count_doubted,
             "PPM": PPM,
             "is_trusted": is_trusted,
-            "annotations": annotations,
             "study": annotations.study,
             "source_name": reader.name,
             "version": __version__,
@@ -196,6 +198,11 @@ class Explorer:
         self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
         self._kept_overview: tuple[object, Markup] | None = None
         self._delivered = ""
+
+    @property
+    def annotations(self) -> Annotations:
+        """The given annotations, with the names that the chain has given so far."""
+        return replace(self._annotations, names=self.follower.names)
 
     @property
     def configuration(self) -> Configuration:
@@ -217,7 +224,9 @@ class Explorer:
     def render(self, template: str, **values: Any) -> str:
         """Return a page as HTML."""
         page = self._templates.get_template(template)
-        return page.render(condition=self.follower.condition, configuration=self.configuration, **values)
+        return page.render(
+            condition=self.follower.condition, configuration=self.configuration, annotations=self.annotations, **values
+        )
 
     def render_live(self) -> Markup:
         """Return the part of the overview that changes with the chain. It is rendered only once per change."""
@@ -356,8 +365,7 @@ class Explorer:
 
     def _describe_shares(self, trainers: Collection[bytes], noticed: Collection[bytes]) -> dict[str, Any]:
         """Return the shares of as many trainers as fit. Those with a notice get up to half of the rows first."""
-        places = {key: place for place, key in enumerate(self.annotations.names)}
-        ordered = sorted(trainers, key=lambda key: (places.get(key, len(places)), key))
+        ordered = self.annotations.sort_by_name(trainers)
         first = [key for key in ordered if key in noticed][: SHARE_ROWS // 2]
         shown = list(dict.fromkeys([*first, *ordered]))[:SHARE_ROWS]
         top = self.index.height

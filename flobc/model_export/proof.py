@@ -38,7 +38,6 @@ from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, R
 from flobc.model_export.signature import SIGNATURE
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import extend, require_quorum
-from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import decode, encode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
@@ -113,7 +112,8 @@ class ModelReport:
     @property
     def site_table(self) -> SiteTable | None:
         """The table of the study's sites, or else of the trainers. It is None if the folder has no blocks."""
-        trainers = [SiteNodes(f"trainer {short_id(key)}", key, None) for key in self.history.trained]
+        names = self.genesis.names  # a folder has no state, which would prove the names of later trainers
+        trainers = [SiteNodes(names.get(key, f"trainer {short_id(key)}"), key, None) for key in self.history.trained]
         sites = trainers if self.study is None else build_annotations(self.study).sites
         changed = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
         return self.history.totals.build_table((changed or self.genesis).params, sites, self.genesis.metric_name)
@@ -169,8 +169,6 @@ def _is_metadata(name: str) -> bool:
 def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: bytes | None = None) -> ModelReport:
     """Verify an exported model's folder. Without either id, the folder's own genesis is trusted.
 
-    The folder may be of any earlier release (CHAIN-40).
-
     **Raises** VerificationError that names what is wrong or missing, VersionError if this release cannot read the
     folder, and DataError if the genesis cannot be used.
     """
@@ -178,7 +176,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
         require_regular_files(folder)
     try:
         release = _read_release(folder)
-        genesis = require_usable(load_genesis_file(folder / GENESIS, release, reads_earlier=True), str(folder))
+        genesis = require_usable(load_genesis_file(folder / GENESIS, release), str(folder))
     except VersionError as error:
         _require_genesis_digest(folder, chain_id)
         raise type(error)(f"{error} Nothing was checked, so it may also be forged.") from error
@@ -186,7 +184,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     height = 0
     try:
         _require_no_results(folder)
-        manifest, head, appointing = _read_manifest(folder, genesis.version)
+        manifest, head, appointing = _read_manifest(folder)
         height = 0 if head is None else head.header.height
         known = extend(genesis, get_chain_id(genesis), (), (*appointing, *filter(None, [head])))
         known = tuple(item for item in known if item.header.height < height)
@@ -288,27 +286,26 @@ def _validate_consented(study: StartedStudy, height: int, known: Reconfiguration
     validate_trainers(study, history.trained)
 
 
-def _read_manifest(folder: Path, version: int) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:
+def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:
     """Return the manifest, the model's header (None at height 0) and the reconfigurations, all unchecked."""
     try:
         manifest = json.loads((folder / MANIFEST).read_bytes())
         read_format(FORMAT, manifest, MANIFEST)
         manifest["files"] = {**manifest["files"]}
-        certified = get_class(CertifiedHeader, version)
-        known = tuple(decode(certified, bytes.fromhex(item)) for item in manifest["reconfigurations"])
+        known = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
         if manifest["header"] is None:
             return manifest, None, known
-        header = decode(get_class(Header, version), bytes.fromhex(manifest["header"]))
+        header = decode(Header, bytes.fromhex(manifest["header"]))
         digest = compute_header_digest(header)
         seals = tuple(
-            get_class(Seal, version)(
+            Seal(
                 header.chain, bytes.fromhex(item["validator"]), header.height, digest, bytes.fromhex(item["signature"])
             )
             for item in manifest["certificate"]
         )
     except (ValueError, TypeError, KeyError, RecursionError, ProtocolError) as error:
         raise DataError(f"{MANIFEST} is damaged ({error})") from error
-    return manifest, certified(header, seals), known
+    return manifest, CertifiedHeader(header, seals), known
 
 
 def _validate_claims(manifest: Mapping[str, Any], proved: Mapping[str, Any]) -> None:
@@ -366,14 +363,13 @@ def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) 
 
 def read_folder_blocks(folder: Path) -> Iterator[Block]:
     """Yield the unchecked blocks of a model's folder. **Raises** DataError, OSError."""
-    layout = get_class(Block, load_genesis_file(folder / GENESIS, reads_earlier=True).version)
     size_bytes = (folder / BLOCKS).stat().st_size
     with (folder / BLOCKS).open("rb") as file:
         while length := file.read(_LENGTH_BYTES):
             if (length_bytes := int.from_bytes(length, "big")) > size_bytes - file.tell():
                 raise DataError(f"{BLOCKS} is damaged (it ends within a block)")
             try:
-                yield decode(layout, file.read(length_bytes))
+                yield decode(Block, file.read(length_bytes))
             except ProtocolError as error:
                 raise DataError(f"{BLOCKS} is damaged ({error})") from error
 

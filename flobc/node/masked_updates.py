@@ -78,7 +78,7 @@ def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes], trainer: byte
     """
     if [len(chunks[index]) for index in range(1, len(chunks))] != coding.chunk_bytes:
         raise PayloadFault("bad_length", "a masked update whose chunks do not fit the model")
-    # A payload of release 1.0.0 names no author. A copy without the name is another payload, and displaces nothing.
+    # A copy without the author's name is another payload, and displaces nothing.
     ending = bytes(chunks[0][-len(_AUTHOR_TAG + trainer) :])
     if ending.startswith(_AUTHOR_TAG) and not ending.endswith(trainer):
         raise PayloadFault("bad_keys", "a masked update that names another trainer as its author")

@@ -484,11 +484,11 @@ class TrainerNode:
         if result.clipped:
             self.on_clipped(result.clipped)
             logger.warning(
-                "Secure aggregation clipped %d of the %d values in trainer %d's update for round %d; its ranges follow "
+                "Secure aggregation clipped %d of the %d values in %s's update for round %d; its ranges follow "
                 "the updates from the next step on.",
                 result.clipped,
                 self._state.genesis.model.size,
-                self._member.index,
+                self._state.get_name(self._member.identity.public_key),
                 duty.base_height + 1,
             )
         self._held.append(result.payload)

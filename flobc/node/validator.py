@@ -33,7 +33,7 @@ from flobc.protocol.consensus.ballots import MAX_LIST_LENGTH
 from flobc.protocol.consensus.cohorts import is_new_key
 from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.identity import Identity, short_id
+from flobc.protocol.identity import Identity
 from flobc.protocol.masking import derive_masking_key
 from flobc.protocol.messages import (
     Announcement,
@@ -142,7 +142,8 @@ class ValidatorNode:
             masking = on_announced(self._role.masking, self._state, record)
             had_key = record.member in self._state.core.masking_keys
             if masking is not self._role.masking and had_key and is_new_key(self._state, record):
-                logger.info("Trainer %s has started again, with a new masking key.", short_id(record.member))
+                name = self._state.get_name(record.member)
+                logger.info("%s has started again, with a new masking key.", name)
             self._set_masking(masking)
         else:
             self._role = rules.on_presence(self._role, self._state, record)
@@ -321,7 +322,8 @@ class ValidatorNode:
         shares = build_seed_shares(duty, self._key, self._masking, self._scorer.read_boxes(headers))
         for header, item in zip(headers, shares.items, strict=True):
             if not item:
-                logger.warning("Trainer %s gave this validator false shares of its masks.", short_id(header.trainer))
+                name = self._state.get_name(header.trainer)
+                logger.warning("%s gave this validator false shares of its masks.", name)
         return shares
 
     def _on_shares(self, shares: SeedShares) -> None:

@@ -12,7 +12,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Literal
@@ -57,6 +57,7 @@ from flobc.ports.tls_diagnosis import ask_for_expiry, connect_directly
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
+from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis
@@ -556,13 +557,14 @@ def check_participation(
         try:
             state = read_certified_state(genesis, client)
             annotations = NO_ANNOTATIONS if root is None else find_annotations(root)
+            annotations = replace(annotations, names=get_names(genesis, state.core))
             if (proof := client.get_study()) is not None:
                 study = read_study(proof, genesis, ",".join(addresses))
                 annotations = build_annotations(study)
                 yield CheckResult(
                     "ok", "study", f"{study.proposed.proposal.name}: {', '.join(study.consents)} consented"
                 )
-            yield from compare_members(state, client, annotations)
+            yield from compare_members(state, client)
             yield from check_plans(state)
             notices = read_notices(
                 build_light_client(genesis, client), client.get_block, state.height, annotations.sites
@@ -619,9 +621,7 @@ def check_notices(notices: Sequence[Notice], height: int, annotations: Annotatio
         yield CheckResult("ok", "learning", f"the last {min(height, WINDOW)} blocks give no notice")
 
 
-def compare_members(
-    state: ChainState, ledger: LedgerPeer, annotations: Annotations = NO_ANNOTATIONS
-) -> Iterator[CheckResult]:
+def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResult]:
     """Yield how many trainers recently had an update accepted, and how many validators voted.
 
     A trainer that was admitted recently is not missed yet, but it does not count as active either.
@@ -635,9 +635,7 @@ def compare_members(
         if entry.last_accepted_height is not None and entry.last_accepted_height > start
     }
     quiet = [
-        annotations.get_name(key)
-        for key, entry in trainers.items()
-        if key not in active and entry.admitted_height <= start
+        state.get_name(key) for key, entry in trainers.items() if key not in active and entry.admitted_height <= start
     ]
     yield _describe("trainers", len(active), len(trainers), f"had an update accepted in the last {span} blocks", quiet)
     heard: set[bytes] = set()
@@ -647,7 +645,7 @@ def compare_members(
             heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
             heard.update(seal.validator for seal in block.certificate)
     validators = state.validators
-    silent = [annotations.get_name(key) for key in validators if key not in heard]
+    silent = [state.get_name(key) for key in validators if key not in heard]
     voted = f"voted in the last {HEARD_BLOCKS} blocks"
     yield _describe("validators", len(validators) - len(silent), len(validators), voted, silent if state.height else [])
 

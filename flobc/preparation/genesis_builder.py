@@ -40,6 +40,7 @@ from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
 from flobc.preparation.data_shards import LazyShards, Shards, build_shards, find_source
+from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
 from flobc.protocol.chain_metric import validate_metric
@@ -61,7 +62,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class PreparedChain:
-    """The data from which a run in one process creates its nodes."""
+    """The data from which a run in one process creates its nodes. ``names`` also has the nodes that join later."""
 
     task: Task
     settings: ResolvedSettings
@@ -69,6 +70,7 @@ class PreparedChain:
     initial_model: Vector
     trainers: tuple[Identity, ...]
     validators: tuple[Identity, ...]
+    names: Mapping[bytes, str]
 
 
 @dataclass(frozen=True)
@@ -91,19 +93,22 @@ def prepare_chain(
     task: Task,
     keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None,
     shards: Shards | None = None,
+    given_names: GivenNames = NO_NAMES,
 ) -> PreparedChain:
     """Return the data from which a run in one process creates its nodes.
 
     ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed. ``shards`` saves
-    loading the data again.
+    loading the data again, and names the trainers after their sites, unless ``given_names`` names them.
 
     **Raises** UsageError if no chain can run with these parameters.
     """
     trainers, validators = keys or derive_identities(settings)
     members = [key.public_key for key in trainers], [key.public_key for key in validators]
-    genesis, initial = build_genesis(settings, task, *members, find_agreements(settings, task, trainers, shards))
+    names = name_members(trainers, validators, shards, given_names)
+    genesis, initial = build_genesis(settings, task, *members, find_agreements(settings, task, trainers, shards), names)
     warn_of_single_step(settings.training, settings.params)
-    return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
+    fitted = fit_to_model(settings, task, genesis.model)
+    return PreparedChain(task, fitted, genesis, initial, trainers, validators, names)
 
 
 def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
@@ -165,8 +170,9 @@ def build_genesis(
     trainers: Iterable[bytes],
     validators: Iterable[bytes],
     agreements: Agreements | None = None,
+    names: Mapping[bytes, str] | None = None,
 ) -> tuple[Genesis, Vector]:
-    """Return the genesis for these public keys and agreements, and the first model.
+    """Return the genesis for these public keys and agreements, and the first model. ``names`` may have more keys.
 
     **Shapes**: (D,). **Raises** UsageError if the settings do not fit the model.
     """
@@ -182,6 +188,7 @@ def build_genesis(
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     validate_agreements(params, "genesis")
     members = tuple(sorted(validators))
+    founders = tuple(sorted(trainers))
     validate_protection(params, len(members) or None)  # a proposal has none yet
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     metric = get_chain_metric(task)  # while a script still runs; the next two lines may stop it
@@ -196,10 +203,11 @@ def build_genesis(
         model=spec,
         initial_model=compute_model_digest(initial, spec.chunk_size),
         validators=members,
-        trainers=tuple(sorted(trainers)),
+        trainers=founders,
         params=params,
         code=compute_code_digest(settings.task),
         metric=metric,
+        names={key: names[key] for key in (*members, *founders)} if names else {},
     )
     validate_metric(genesis.metric)
     _warn_of_small_samples(params, len(genesis.trainers))

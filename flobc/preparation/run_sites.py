@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flobc.chain.annotations import SiteNodes
+from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.preparation.data_shards import LazyShards, Shards
@@ -17,7 +18,7 @@ def name_sites(settings: ResolvedSettings, shards: Shards) -> list[str]:
     trained = shards.trainers.groups if isinstance(shards.trainers, LazyShards) else []
     names = [",".join(groups) for groups in trained]
     if settings.validator_partition == BY_SITE:
-        return names or [f"trainer {index}" for index in range(settings.trainers)]
+        return names or [name_by_number("trainer", index) for index in range(settings.trainers)]
     return [] if any(len(groups) > 1 for groups in trained) else names
 
 

@@ -46,6 +46,7 @@ class Plan:
       plan is carried out at most once, and never on top of a change that its approvers did not know.
     - ``configuration``: the new validators, params and training settings.
     - ``admitted``, ``removed``: trainers, in ascending order of key. All other trainers stay.
+    - ``names``: the names of the validators and trainers that it adds (CHAIN-51).
     """
 
     chain: Digest
@@ -53,6 +54,7 @@ class Plan:
     configuration: Configuration
     admitted: tuple[Key, ...] = ()
     removed: tuple[Key, ...] = ()
+    names: dict[Key, str] = dataclasses.field(default_factory=dict, hash=False)
 
 
 def get_first_configuration(genesis: Genesis) -> Configuration:

@@ -14,9 +14,9 @@ from typing import Literal, Protocol, TypeVar
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
-from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
+from flobc.protocol.names import validate_member_names
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import (
     AUTO,
@@ -32,7 +32,7 @@ from flobc.protocol.update_protection import (
     get_protection,
     validate_protection,
 )
-from flobc.protocol.versions import has_other_version, is_current, is_readable, require_current
+from flobc.protocol.versions import has_other_version, is_current, require_current
 
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
@@ -153,6 +153,8 @@ class Genesis:
     """The digest of the task's code and requirements; empty for a task that is part of FLoBC (CHAIN-30)."""
     metric: ChainMetric | None = ACCURACY
     """What blocks state beside the loss, or None if the task has only a loss (CHAIN-39)."""
+    names: dict[Key, str] = dataclasses.field(default_factory=dict, hash=False)
+    """The names of the validators and trainers (CHAIN-50)."""
 
     @property
     def metric_name(self) -> str:
@@ -160,16 +162,12 @@ class Genesis:
         return "metric" if self.metric is None else self.metric.name
 
 
-def decode_genesis(data: bytes, source: str, release: str | None = None, *, reads_earlier: bool = False) -> Genesis:
+def decode_genesis(data: bytes, source: str, release: str | None = None) -> Genesis:
     """Return the genesis in bytes that were read from ``source``, which may name its ``release`` (CHAIN-31).
-
-    With ``reads_earlier``, it may be of any earlier release. Such a chain can be read, but not run or replayed.
 
     **Raises** VersionError if it has another protocol version, and RemoteProtocolError if it is damaged.
     """
     version = int.from_bytes(data[:2], "big")
-    if reads_earlier and is_readable(version):
-        return decode(get_class(Genesis, version), data)
     if has_other_version(data) or not is_current((genesis := decode(Genesis, data)).version):
         require_current(version, f"The chain in {source}", release)
     return genesis
@@ -194,17 +192,6 @@ def validate_genesis(genesis: Genesis) -> None:
     validate_agreements(genesis.params, "genesis")
 
 
-def validate_recorded_genesis(genesis: Genesis) -> None:
-    """Check the genesis of a chain that is only read. **Raises** UsageError.
-
-    The params of an earlier version are not judged by today's ranges. Its validators have accepted them (CHAIN-40).
-    """
-    if is_readable(genesis.version) and not is_current(genesis.version):
-        _validate_model_and_members(genesis)
-    else:
-        validate_genesis(genesis)
-
-
 def _validate_model_and_members(genesis: Genesis) -> None:
     if len(genesis.code) not in (0, 32):
         raise UsageError(
@@ -214,6 +201,7 @@ def _validate_model_and_members(genesis: Genesis) -> None:
     validate_metric(genesis.metric)
     validate_keys("trainers", genesis.trainers, "genesis")
     validate_validators(genesis.validators, genesis.trainers, "genesis")
+    validate_member_names(genesis.names, (genesis.validators, genesis.trainers), "genesis")
 
 
 def validate_agreements(params: ChainParams, where: str) -> None:

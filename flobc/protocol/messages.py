@@ -393,7 +393,7 @@ class Invitation(Signed):
 
 @dataclasses.dataclass(frozen=True)
 class Join(Signed):
-    """A trainer asks for admission (CHAIN-9).
+    """A trainer asks for admission under a name (CHAIN-9, CHAIN-51).
 
     If the trainer has an invitation, ``countersignature`` is a signature by the invitation's key.
     """
@@ -401,6 +401,7 @@ class Join(Signed):
     SENDER = "trainer"
     chain: Digest
     trainer: Key
+    name: str
     invitation: Invitation | None
     countersignature: Signature = NO_SIGNATURE
     signature: Signature = NO_SIGNATURE
@@ -611,9 +612,9 @@ def compute_update_id(header: UpdateHeader) -> bytes:
     return header.update_id
 
 
-def countersigning_bytes(chain: bytes, trainer: bytes, invite_key: bytes) -> bytes:
-    """Return the bytes that an invitation's key signs in a ``Join``. They name the chain, the trainer and this key."""
-    return tagged("JoinByInvitation", chain + trainer + invite_key)
+def countersigning_bytes(chain: bytes, trainer: bytes, invite_key: bytes, name: str) -> bytes:
+    """Return the bytes that an invitation's key signs in a ``Join``: the chain, the trainer, this key and the name."""
+    return tagged("JoinByInvitation", chain + trainer + invite_key + name.encode())
 
 
 def get_record_type(kind: type[Record]) -> int:

@@ -1,18 +1,18 @@
 """The versions of the protocol and of files, and the answer to data of another version (CHAIN-31, CHAIN-40).
 
-A release runs only chains of its own protocol version. It reads the models, studies and sites of all earlier releases.
+A release reads only the chains, models and studies of its own protocol version. For older ones, it names their release.
 """
 
 from __future__ import annotations
 
 import re
-from types import ModuleType
+from typing import NamedTuple
 
 from flobc.errors import DataError, OldVersionError, UnknownVersionError
 from flobc.version import __version__
 
-PROTOCOL_VERSION = 12
-"""Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
+PROTOCOL_VERSION = 13
+"""Raise it when a rule that can change a block differs from the last release's (CHAIN-31). See tests/chains."""
 
 PAGE_FORMAT = 2
 """Raise it when the same reports give another results page or other tables than in the last release (RESULTS-13)."""
@@ -33,6 +33,20 @@ FORMATS = {
 RELEASE = re.compile(r"\d{1,4}\.\d{1,4}\.\d{1,4}", re.ASCII)
 
 
+class Release(NamedTuple):
+    """The versions of the protocol and of the results page that a release has."""
+
+    protocol: int
+    page_format: int
+
+
+RELEASES = {
+    "1.0.0": Release(protocol=11, page_format=1),
+    "2.0.0": Release(protocol=12, page_format=2),
+}
+"""All releases, oldest first. ``make version`` adds the next one."""
+
+
 def has_other_version(data: bytes) -> bool:
     """Return whether these bytes begin like a genesis of another protocol version. Each version may change the rest.
 
@@ -46,9 +60,15 @@ def is_current(version: int) -> bool:
     return version == PROTOCOL_VERSION
 
 
-def is_readable(version: int) -> bool:
-    """Return whether this release knows the layouts of this protocol version."""
-    return is_current(version) or version in _load_releases().LAYOUTS
+def find_protocol_release(version: int) -> str | None:
+    """Return the newest release with this protocol version, or None."""
+    return next((name for name, release in reversed(RELEASES.items()) if release.protocol == version), None)
+
+
+def describe_software() -> str:
+    """Return the name of this software. Until its release, a new protocol version has the last release's number."""
+    is_released = find_protocol_release(PROTOCOL_VERSION) is not None
+    return f"FLoBC {__version__}" if is_released else f"a development version after FLoBC {__version__}"
 
 
 def is_unknown(version: int) -> bool:
@@ -61,11 +81,11 @@ def describe_protocol(version: int, release: str | None = None) -> str:
 
     ``release`` is the one that the data names. It counts only if this release cannot know better.
     """
-    own = f"this is FLoBC {__version__} with protocol version {PROTOCOL_VERSION}"
+    own = f"this is {describe_software()} with protocol version {PROTOCOL_VERSION}"
     if is_unknown(version):
         return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({own})"
-    if releases := [name for name, versions in _load_releases().RELEASES.items() if versions["protocol"] == version]:
-        return f"the old protocol version {version}, which needs FLoBC {releases[-1]} ({own})"
+    if needed := find_protocol_release(version):
+        return f"the old protocol version {version}, which needs FLoBC {needed} ({own})"
     return f"the old protocol version {version}, which no release has, so it needs the source that wrote it ({own})"
 
 
@@ -96,7 +116,7 @@ def read_format(name: str, data: object, source: str) -> int:
     if version > FORMATS[name]:
         raise UnknownVersionError(
             f"{source} has version {version} of the format {name}, which is unknown and needs "
-            f"{_name_later(find_release(keys))} (this is FLoBC {__version__} with version {FORMATS[name]})."
+            f"{_name_later(find_release(keys))} (this is {describe_software()} with version {FORMATS[name]})."
         )
     return version
 
@@ -115,14 +135,4 @@ def find_release(data: object) -> str | None:
 
 
 def _name_later(release: str | None) -> str:
-    return (
-        "a later release"
-        if release is None or release in (*_load_releases().RELEASES, __version__)
-        else f"FLoBC {release} or later"
-    )
-
-
-def _load_releases() -> ModuleType:
-    from flobc.protocol import releases  # noqa: PLC0415 - it has all old layouts, which no running node needs
-
-    return releases
+    return "a later release" if release is None or release in (*RELEASES, __version__) else f"FLoBC {release} or later"

@@ -130,7 +130,7 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
         if progress is not None:
             progress(block.height, reader.height)
     _require_whole_log(reader, state.height)
-    keys = _list_trainers(state, annotations)
+    keys = annotations.sort_by_name(state.core.trainers)
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
         head=state.head_digest.hex(),
@@ -177,12 +177,6 @@ def _load_virtual_times(path: Path) -> dict[int, int]:
         return {int(row["height"]): int(row["virtual_ms"]) for row in results["rounds"]}
 
     return (load_json(path / SIMULATED, read, "delete it, or repeat the simulation") or {}) if path.is_dir() else {}
-
-
-def _list_trainers(state: ChainState, annotations: Annotations) -> list[bytes]:
-    """Return the trainers' keys: first those with names, in the order of the names."""
-    order = {key: index for index, key in enumerate(annotations.names)}
-    return sorted(state.core.trainers, key=lambda key: (order.get(key, len(order)), key))
 
 
 MAX_TRAINERS = 20

@@ -7,6 +7,7 @@ import logging
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 
 from flobc.analysis.absences import CAUSES, compute_attendance
 from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
@@ -18,6 +19,7 @@ from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.certificates import list_all_validators
 from flobc.protocol.chain_metric import read_metric
+from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState, build_initial_state
@@ -34,6 +36,7 @@ from flobc.protocol.messages import (
     decode_record,
     read_record,
 )
+from flobc.protocol.names import OTHER
 from flobc.protocol.trust_policies import compute_trust_shares
 
 logger = logging.getLogger(__name__)
@@ -41,25 +44,12 @@ logger = logging.getLogger(__name__)
 MAX_VALIDATORS = 64
 MAX_TRAINERS = 32
 """Limit for the number of trainers with their own time series. Quantiles describe the other trainers."""
-OTHER = "other"
-_DIGITS = 8
 
 
-def _get_label(annotations: Annotations, key: bytes, default: str) -> str:
-    """Return a node's name as a label. A site may be called "other", but that label stands for many nodes."""
-    name = annotations.names.get(key, default)
-    return default if name == OTHER else name
-
-
-def build_validator_names(keys: Sequence[bytes], annotations: Annotations = NO_ANNOTATIONS) -> dict[bytes, str]:
-    """Return each validator's name for metrics: that of its site, or else its position in the order of appointment.
-
-    Positions from ``MAX_VALIDATORS`` on share one name.
-    """
-    return {
-        key: _get_label(annotations, key, str(index)) if index < MAX_VALIDATORS else OTHER
-        for index, key in enumerate(keys)
-    }
+def build_validator_names(state: ChainState) -> dict[bytes, str]:
+    """Return each validator's label for metrics: its name. Those after the first ``MAX_VALIDATORS`` share a label."""
+    keys = list_all_validators(state.genesis, state.reconfigurations)
+    return {key: state.get_name(key) if index < MAX_VALIDATORS else OTHER for index, key in enumerate(keys)}
 
 
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 1.0)
@@ -86,8 +76,7 @@ def count_notices(meter: Meter, notices: Sequence[Notice | TrainerNotice]) -> No
 class TrustGauges:
     """Sets metrics of learning and trust after each block."""
 
-    def __init__(self, meter: Meter, validators: dict[bytes, str], annotations: Annotations = NO_ANNOTATIONS) -> None:
-        self._annotations = annotations
+    def __init__(self, meter: Meter, validators: dict[bytes, str]) -> None:
         self._meter = meter
         self._validators = validators
         self._configured_at = 0
@@ -110,6 +99,7 @@ class TrustGauges:
         """
         header = state.head.header
         decisions = state.head.body.decisions
+        self._add_labels(state)
         if header.configured_at != self._configured_at:
             # Other validators have other data, so their loss starts a new series.
             self._configured_at = header.configured_at
@@ -163,14 +153,14 @@ class TrustGauges:
             # This is rare, and ``increase()`` would miss the first one if the counter did not start at 0.
             self._meter.add("flobc_trainer_updates_total", 0, trainer=name, outcome="left_out")
 
-    def _name(self, key: bytes) -> str:
-        """Return a trainer's name for metrics: that of its site, or else the beginning of its key.
+    def _add_labels(self, state: ChainState) -> None:
+        """Give new trainers their own series, until there are ``MAX_TRAINERS``."""
+        free = MAX_TRAINERS - len(self._trainers)
+        new = (key for key in state.core.trainers if key not in self._trainers)
+        self._trainers |= {key: state.get_name(key) for key in itertools.islice(new, free)}
 
-        The name does not change when other trainers join. A number in a sorted list would change. Trainers after
-        ``MAX_TRAINERS`` share a name.
-        """
-        if key not in self._trainers and len(self._trainers) < MAX_TRAINERS:
-            self._trainers[key] = _get_label(self._annotations, key, key.hex()[:_DIGITS])
+    def _name(self, key: bytes) -> str:
+        """Return a trainer's label for metrics: its name, unless it shares a label with all later trainers."""
         return self._trainers.get(key, OTHER)
 
     def _set_quantiles(self, name: str, ordered: Sequence[float]) -> None:
@@ -304,9 +294,10 @@ class ChainMetrics:
     def __init__(self, meter: Meter, state: ChainState, annotations: Annotations = NO_ANNOTATIONS) -> None:
         self._meter = meter
         self._annotations = annotations
+        self._later_names: int | None = None
         self._names: dict[bytes, str] = {}
         self._described: tuple[int, int] | None = None
-        self._standing = TrustGauges(meter, self._names, annotations)
+        self._standing = TrustGauges(meter, self._names)
         self._watch = NoticeWatch(state.params, sites=annotations.sites)
         self._told: set[Kind] = set()
         self._by_trainer: dict[bytes, list[Notice]] = {}
@@ -330,8 +321,7 @@ class ChainMetrics:
         if described == self._described:
             return
         if self._described is None or self._described[0] != state.configured_at:
-            validators = list_all_validators(state.genesis, state.reconfigurations)
-            self._names |= build_validator_names(validators, self._annotations)
+            self._names |= build_validator_names(state)
             for name in ("flobc_validator_loss", "flobc_validator_metric"):
                 self._meter.clear(name)  # those of validators that have left would stay forever
             for key in state.validators:
@@ -443,6 +433,9 @@ class ChainMetrics:
 
     def _review(self, state: ChainState) -> None:
         """Count the chain's notices. Log each new one about the whole chain; trainers log their own."""
+        if len(state.core.names) != self._later_names:  # names are only ever added
+            self._later_names = len(state.core.names)
+            self._annotations = replace(self._annotations, names=get_names(state.genesis, state.core))
         self._watch.add(state.head)
         absent = compute_attendance(state.params, state.core).list_notices()
         for cause in CAUSES:

@@ -15,6 +15,7 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
+from flobc.protocol.names import get_asked_name
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.sync_schemes import SELECTIONS, SyncParams
 from flobc.runtime.chain_metrics import count_notices
@@ -125,6 +126,7 @@ class Participation:
         """Check whether an update of this trainer was accepted recently."""
         entry = state.core.trainers.get(self._key)
         self._height = state.height
+        self._take_name(state.core.names.get(self._key, self._name))
         if self._begun is None:
             self._begun = state.height
         if self._key in state.core.removed:
@@ -147,6 +149,18 @@ class Participation:
             self._health_issues.report(self._name, self._explain_silence(span))
         else:
             self._explain_refusal(span, is_decided=(entry.last_decided_height or 0) > state.height - span)
+
+    def _take_name(self, name: str) -> None:
+        """Use the name that the chain has given, and say so if the trainer asked for another one (CHAIN-51)."""
+        if name == self._name:
+            return
+
+        reason = "its key had this name before"
+        if get_asked_name(name) == self._name:
+            reason = "another key had that name first, or it joined without an invitation"
+        logger.warning("the chain calls %s %s, because %s", self._name, name, reason)
+        self._health_issues.clear(self._name)
+        self._name = name
 
     def _explain_refusal(self, span: int, *, is_decided: bool) -> None:
         """Tell a trainer that is rejected from one whose acknowledged updates reach no block at all."""
@@ -214,7 +228,7 @@ class ShareReview:
         scheduler: Scheduler,
         meter: Meter,
     ) -> None:
-        self._names = names
+        self._names = dict(names)
         self._list_notices = list_notices
         self._scheduler = scheduler
         self._meter = meter
@@ -223,9 +237,10 @@ class ShareReview:
         self._reviewed = 0
         self._is_due = True
 
-    def on_block(self, height: int) -> None:
-        """Start a review if the last one is old enough, both in blocks and in time."""
+    def on_block(self, height: int, names: Mapping[bytes, str] | None = None) -> None:
+        """Start a review if the last one is old enough, both in blocks and in time. ``names`` are the state's."""
         self._height = height
+        self._names |= {key: name for key, name in (names or {}).items() if key in self._names}
         if self._is_due and height >= self._reviewed + WINDOW // 2:
             self._is_due = False
             self._reviewed = height

@@ -8,13 +8,14 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any, TypeVar
 
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import BaseModel, Field, Json, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.connections import Addresses
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.settings import RedisSettings
+from flobc.config.process_names import INDEX, name_by_number, name_nodes
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.device import DEVICE_PATTERN
@@ -46,9 +47,6 @@ def validate_settings_file(path: Path, known: Collection[str]) -> None:
             near = suggest(match[1].upper(), sorted(known))
             raise UsageError(f"Line {number} of {path} sets {match[1]}, which is not a setting of any service{near}")
 
-
-KEY_INDEX = "{index}"
-"""Placeholder in FLOBC_KEY. It stands for the trainer's number if a process runs several trainers."""
 
 S = TypeVar("S", bound=BaseSettings)
 _FROM_ENVIRONMENT = SettingsConfigDict(env_prefix="FLOBC_", frozen=True, extra="ignore")
@@ -83,6 +81,10 @@ class LearnerSettings(ServiceSettings):
     """Settings of trainers and validators: their key and their private shard."""
 
     key: Path = Field(description="file with this node's secret key (flobc ops member keygen)")
+    name: str = Field(
+        default="",
+        description="name of this process, with which a trainer joins; if empty, ROLE-NUMBER",
+    )
     index: int = Field(description="number of this node's shard, from 0", ge=0)
     shards: int = Field(description="number of shards that the data is split into", ge=1)
     reuse_shards: bool = Field(default=False, description="reuse the first shards for nodes beyond the last shard")
@@ -101,6 +103,15 @@ class LearnerSettings(ServiceSettings):
     keep_updates: bool = Field(
         default=False, description="let Kafka keep settled updates, so that old models can be recomputed"
     )
+
+    def name_node(self, role: str, number: int, per_process: int = 1) -> str:
+        """Return the name for which this process's node with this number asks. **Raises** UsageError."""
+        if not self.name:
+            return name_by_number(role, number)
+        try:
+            return name_nodes(self.name, [number], per_process)[0]
+        except UsageError as error:
+            raise UsageError(f"FLOBC_NAME: {error}") from error
 
     def get_shard_assignment(self) -> ShardAssignment:
         """Return this node's shard of the data. **Raises** UsageError if there is no such shard."""
@@ -155,12 +166,12 @@ class TrainerSettings(LearnerSettings):
     def get_key_path(self, index: int) -> Path:
         """Return one trainer's key file. **Raises** UsageError if several trainers would share one key."""
         text = str(self.key)
-        if self.trainers_per_process > 1 and KEY_INDEX not in text:
+        if self.trainers_per_process > 1 and INDEX not in text:
             raise UsageError(
                 f"FLOBC_KEY {text} is a single key, but this process runs {self.trainers_per_process} trainers; give a "
-                f"pattern such as keys/trainer-{KEY_INDEX}."
+                f"pattern such as keys/trainer-{INDEX}."
             )
-        return Path(text.replace(KEY_INDEX, str(index)))
+        return Path(text.replace(INDEX, str(index)))
 
 
 class ValidatorSettings(ServerSettings, LearnerSettings):
@@ -197,7 +208,11 @@ class ExplorerSettings(ProgramSettings):
     ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
     listen: str = Field(default="127.0.0.1:8080", description="address to serve web pages on")
     data: File = Field(default=None, description="directory of the index; default: a temporary one, deleted at the end")
-    names: File = Field(default=None, description='JSON file with trainer names: {"PUBLIC KEY": "NAME"}')
+    experiment: Json[dict[str, str]] = Field(
+        default="{}",
+        validate_default=True,
+        description='what trainers do on purpose in an experiment, as JSON: {"PROCESS NAME": "TEXT"}',
+    )
     sites: File = Field(
         default=None, description='JSON file with sites: {"sites": [[NAME, TRAINER KEY, VALIDATOR KEY]]}'
     )

@@ -13,7 +13,7 @@ from functools import cached_property
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
+from flobc.chain.annotations import Annotations
 from flobc.chain.genesis_file import load_genesis_file
 from flobc.errors import DataError, FlobcError, UsageError
 from flobc.protocol.consensus.state import ChainState
@@ -36,12 +36,14 @@ class ServiceChain:
 
     @cached_property
     def annotations(self) -> Annotations:
-        """The names and the rounds of the study, if there is one."""
-        return NO_ANNOTATIONS if self.study is None else build_annotations(self.study)
+        """The names in the genesis, and what the study says, if there is one."""
+        return Annotations(self.genesis.names) if self.study is None else build_annotations(self.study)
 
-    def name_node(self, role: str, key: bytes, index: int) -> str:
-        """Return what a node calls itself: its role, with its site's name or else with its ``index``."""
-        return f"{role} {self.annotations.names.get(key, index)}"
+    def name_node(self, key: bytes, asked: str) -> str:
+        """Return a node's name at its start, and log it with its key. A name in the genesis wins over ``asked``."""
+        name = self.genesis.names.get(key, asked)
+        logger.info("this is %s, with the key %s", name, key.hex())
+        return name
 
     def limit_rounds(self, rounds: int) -> int:
         """Return the height at which work ends: ``rounds``, but at most those of the study. 0 means never."""
@@ -60,7 +62,7 @@ class ServiceChain:
         members = self.genesis.trainers if role == "trainer" else self.genesis.validators
         if key not in members:
             raise UsageError(f"No consent to the study {name} names the {role} {short_id(key)}; correct FLOBC_KEY.")
-        logger.info("this is %s %s of the study %s", role, self.study.names[key], name)
+        logger.info("this is %s %s of the study %s", role, self.genesis.names[key], name)
         return identity
 
     def allows_work(self, state: ChainState, fail: Callable[[FlobcError], None]) -> bool:

@@ -24,6 +24,7 @@ from flobc.protocol.blocks import NO_DIGEST
 from flobc.protocol.encoding import Digest, Key, Signable, Signature, compute_digest, tagged
 from flobc.protocol.genesis import validate_keys
 from flobc.protocol.identity import Identity, verify_signature
+from flobc.protocol.names import is_valid_name
 from flobc.protocol.quorum import get_quorum
 from flobc.study_proof.documents import require, validate_names
 
@@ -196,6 +197,7 @@ def build_card(identity: Identity, name: str, certificate: str, address: str, da
 def validate_card(card: Card) -> None:
     """Check a card's fields and signature (STUDY-1). **Raises** DataError."""
     validate_names(card.name)
+    require(is_valid_name(card.name), f"{card.name} cannot be a site's name, since it reads as a key or as all others")
     require(all(map(_DATASET.fullmatch, card.datasets)), f"a size on the card of {card.name} is not a positive number")
     require(len(card.sizes) == len(card.datasets), f"the card of {card.name} lists a data set twice")
     validate_names(*card.sizes)

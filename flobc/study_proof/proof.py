@@ -12,7 +12,7 @@ from typing import ClassVar
 
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import Signature, encode
-from flobc.protocol.genesis import Genesis, validate_keys, validate_recorded_genesis
+from flobc.protocol.genesis import Genesis, validate_genesis, validate_keys
 from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.study_proof.documents import require
 from flobc.study_proof.federation import FederationFile, validate_federation
@@ -36,11 +36,6 @@ class StartedStudy:
     def trainers(self) -> tuple[str, ...]:
         """The names of the sites that train."""
         return tuple(name for name in self.proposed.proposal.trainers if name in self.consents)
-
-    @property
-    def names(self) -> dict[bytes, str]:
-        """The site's name for the key of each trainer and validator."""
-        return {key: name for name in self.trainers for key in self.consents[name].node_keys}
 
     @property
     def validator_addresses(self) -> dict[str, str]:
@@ -113,9 +108,10 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
         params=set_known_to_differ(set_sizes(study.proposal.genesis.params, sizes), differing),
         trainers=tuple(sorted(consents[name].trainer for name in study.proposal.trainers if name in consents)),
         validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
+        names={key: name for name in study.proposal.trainers if name in consents for key in consents[name].node_keys},
     )
     if study.proposal.rounds:
-        validate_recorded_genesis(genesis)
+        validate_genesis(genesis)
     return StartedStudy(study, record, consents, genesis)
 
 

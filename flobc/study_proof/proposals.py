@@ -22,7 +22,6 @@ from flobc.protocol.update_protection import (
     get_protection,
     validate_protection,
 )
-from flobc.protocol.versions import is_current
 from flobc.study_proof.documents import require, validate_names, validate_text
 from flobc.study_proof.federation import FederationFile, FederationVersion
 from flobc.study_proof.records import BoardRecord, Proposal, decode_body, verify_record
@@ -91,10 +90,9 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     _validate_sites(proposal, version)
     _validate_files(proposal)
     _validate_readable(proposal)
-    if is_current(proposal.genesis.version):  # the sites have judged an earlier one by its own rules
-        _validate_agreements(proposal)
-        _validate_rules(proposal, version)
-        _validate_task(proposal)
+    _validate_agreements(proposal)
+    _validate_rules(proposal, version)
+    _validate_task(proposal)
     _validate_design(proposal)
     return ProposedStudy(record, proposal, version)
 
@@ -160,7 +158,8 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     genesis = proposal.genesis
     params = genesis.params
     has_keys = genesis.trainers or genesis.validators or params != omit_agreements(params) or params.admission.operator
-    require(not has_keys and params.admission.mode == "allowlist", "only sites that consent may be members of a study")
+    is_closed = not has_keys and not genesis.names and params.admission.mode == "allowlist"
+    require(is_closed, "only sites that consent may be members of a study")
     counts_sites = params.sync.scheme == "bsp" and params.sync.min_updates == proposal.min_sites
     require(counts_sites, "a study needs the scheme bsp, with its minimum of sites as min_updates")
     require(

@@ -10,7 +10,6 @@ from functools import cached_property
 from typing import Literal, TypeVar
 
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, Signable, Signature, decode, encode, find_end, tagged
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, verify_signature
@@ -20,7 +19,7 @@ from flobc.protocol.versions import (
     describe_protocol,
     has_other_version,
     is_current,
-    is_readable,
+    is_unknown,
     require_current,
 )
 from flobc.study_proof.documents import require
@@ -261,21 +260,36 @@ def verify_record(record: BoardRecord, federation: bytes) -> bool:
 
 @dataclass(frozen=True)
 class OtherVersion:
-    """What can be read of a proposal of a protocol version whose layouts this release lacks.
+    """What can be read of a proposal of a protocol version other than this release's.
 
     Attributes:
         name: The study's name.
         version: Its protocol version.
         proposer: The key of the site that proposed it.
+        dataset: The name of its data set.
+        sites: The names of the invited sites.
         consented: The keys of the sites with a Consent to it.
+        with_status: Those with a Status.
+        reported: Those with a Report.
+        is_started: Whether its proposer has started it.
         is_stopped: Whether its proposer has stopped it.
     """
 
     name: str
     version: int
     proposer: bytes = b""
+    dataset: str = ""
+    sites: tuple[str, ...] = ()
     consented: tuple[bytes, ...] = ()
+    with_status: tuple[bytes, ...] = ()
+    reported: tuple[bytes, ...] = ()
+    is_started: bool = False
     is_stopped: bool = False
+
+    @property
+    def is_old(self) -> bool:
+        """Whether only an earlier release can read the study."""
+        return not is_unknown(self.version)
 
     def __str__(self) -> str:
         return f"it has {describe_protocol(self.version)}"
@@ -295,29 +309,18 @@ def find_protocol(proposal: bytes) -> int | None:
 def find_other_version(record: BoardRecord) -> OtherVersion | None:
     """Return None unless the record is a proposal that this release cannot read (STUDY-16)."""
     version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
-    if version is None or is_readable(version):
+    if version is None or is_current(version):
         return None
     head = decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)])
-    return OtherVersion(head.name, version, record.site)
+    return OtherVersion(head.name, version, record.site, head.dataset, head.sites)
 
 
 def decode_body(cls: type[Body], record: BoardRecord) -> Body:
     """Return a record's body. **Raises** VersionError if it cannot be read, and DataError if it is no ``cls``."""
     require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
+    if other := find_other_version(record):
+        require_current(other.version, "The study")
     try:
-        return decode(get_layout(cls, record), record.body)
+        return decode(cls, record.body)
     except RemoteProtocolError as error:
         raise DataError(f"the {cls.__name__.lower()} is malformed ({error})") from error
-
-
-def get_layout(cls: type[Body], record: BoardRecord) -> type[Body]:
-    """Return the class that reads a record of the kind ``cls``. Only that of a proposal depends on the release.
-
-    **Raises** VersionError.
-    """
-    version = find_protocol(record.body) if cls is Proposal else None
-    if version is None:
-        return cls
-    if not is_readable(version):
-        require_current(version, "The study")
-    return get_class(cls, version)

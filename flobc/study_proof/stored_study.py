@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
+from flobc.chain.node_names import read_names
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.base import STUDY
 from flobc.errors import DataError, VerificationError
-from flobc.protocol.releases import RELEASES
 from flobc.protocol.roles.light_client import require_certified
+from flobc.protocol.versions import RELEASES
 from flobc.study_proof.chain_study import build_annotations, read_study, validate_height, validate_trainers
 from flobc.study_proof.documents import decode_document, encode_document
 from flobc.study_proof.proof import StartedStudy, StudyProof, validate_configuration
@@ -44,10 +46,10 @@ def require_consented(study: StartedStudy, reader: ChainReader) -> None:
 
 
 def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotations:
-    """Return what the chain's study says about it, or else its directory ``path``. **Raises** like ``read_study``."""
+    """Return a chain's names, with what its study or its directory ``path`` says. **Raises** like ``read_study``."""
     if (study := find_study(reader)) is not None:
         return build_annotations(study)
-    return NO_ANNOTATIONS if path is None else find_annotations(path)
+    return replace(NO_ANNOTATIONS if path is None else find_annotations(path), names=read_names(reader))
 
 
 def is_as_written(content: bytes, expected: bytes) -> bool:

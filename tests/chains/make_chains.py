@@ -1,8 +1,8 @@
 """Make the stored chains that are missing or have another protocol version.
 
-    python -m tests.chains.make_chains [NAME ...]
+    python -m tests.chains.make_chains [--all | NAME ...]
 
-A stored chain pins the rules of its protocol version, so this script never replaces a chain of the current version.
+A stored chain pins the rules of its protocol version, so this script replaces none once a release has that version.
 Training is not exact across processors, so a chain that is made again has another head. Its rules are the same.
 """
 
@@ -22,7 +22,7 @@ import yaml
 import flobc
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
-from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.protocol.versions import PROTOCOL_VERSION, find_protocol_release
 
 FOLDER = Path(__file__).parent
 TASK = "synthetic:examples=600,features=2,classes=3"
@@ -52,7 +52,8 @@ def main(names: Sequence[str], folder: Path = FOLDER) -> None:
     """Make the named chains, or all that need it, and enter their heads in heads.json."""
     scenarios = yaml.safe_load((folder / "scenarios.yaml").read_text())
     current = [name for name in scenarios if is_current(folder / f"{name}.flobc.zip")]
-    for name in set(names).intersection(current):
+    names = list(scenarios) if list(names) == ["--all"] else names
+    for name in sorted(set(names).intersection(current)) if find_protocol_release(PROTOCOL_VERSION) else ():
         sys.exit(
             f"The chain {name} pins the rules of protocol version {PROTOCOL_VERSION} and is not replaced; "
             "if a rule changed, raise PROTOCOL_VERSION."

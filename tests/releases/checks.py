@@ -8,10 +8,10 @@ import zipfile
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 
 import pytest
-
-from flobc.cli.main import main
 from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.releases import RELEASES
+
+from flobc.cli.main import main
 from flobc.protocol.versions import PAGE_FORMAT, is_current
 from flobc.studies.site.directory import load_document
 from flobc.studies.site.requests import RestoreAccount

@@ -1,8 +1,9 @@
-"""Make the files of this release that every later one must read, and store them as ``VERSION.tar.xz``.
+"""Make the files of this protocol version, and store them as ``protocol-N.tar.xz``.
 
     python -m tests.releases.files
 
-``make version`` runs this. The files of a published release are never replaced.
+``make stored`` runs this. Once a release has the version, its files are never replaced. Every release of that version
+must read them. Later ones must refuse them by its name, and keep the accounts of their sites.
 
 ::
 
@@ -15,6 +16,7 @@ The sites have finished "relapse" and, with differential privacy, "private". The
 
 import json
 import shutil
+import sys
 import tempfile
 import zipfile
 from contextlib import closing
@@ -33,9 +35,9 @@ from flobc.model_export.folder import CHAIN
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.preparation.resolve import resolve
-from flobc.protocol.earlier_encodings import describe_layouts
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
+from flobc.protocol.versions import PROTOCOL_VERSION, find_protocol_release
 from flobc.research.simulation.engine import EngineDeps, SimulationEngine
 from flobc.research.simulation.runner import open_stores
 from flobc.studies.rules.checks import SiteMeasurement
@@ -53,6 +55,7 @@ from tests.releases.sites import DATASETS, write_board
 from tests.support.memory_sites import MemorySite, MemorySites, running
 from tests.support.simulated_patients import draw_figures
 from tests.support.studies import NAMES
+from tools.layout_description import describe_layouts
 
 FOLDER = Path(__file__).parent
 PERMANENT = (_ProposalHead, Consent, Start, Status, Stop, Report, Heartbeat, OutcomeProof)
@@ -67,13 +70,18 @@ datasets:
 """
 
 
+def get_stored_path(protocol: int = PROTOCOL_VERSION) -> Path:
+    """Return where the files of a protocol version are stored."""
+    return FOLDER / f"protocol-{protocol}.tar.xz"
+
+
 def _propose(sites, name, dataset, **request):
     """Start a study at all sites. Return its settings and task, and its chain with the keys of the sites' nodes."""
     counts = dict.fromkeys(("trainers", "validators", "min_updates"), len(NAMES))
     settings, task = resolve({"task": _TASK, "sync": "bsp", "rounds": _ROUNDS, **counts, **request})
     seeded = prepare_chain(settings, task)
     training = {key: value for key, value in json.loads(seeded.genesis.training).items() if key != "dp_epsilon"}
-    genesis = replace(seeded.genesis, trainers=(), validators=(), training=json.dumps(training))
+    genesis = replace(seeded.genesis, trainers=(), validators=(), names={}, training=json.dumps(training))
     digest = sites.propose(name, genesis=genesis, dataset=dataset, rounds=_ROUNDS, min_sites=len(NAMES))
     keys = [site.directory.load_secrets().identity for site in sites.values()]
     nodes = {
@@ -150,7 +158,9 @@ def _pack(folder, path):
 
 
 if __name__ == "__main__":
+    if released := find_protocol_release(PROTOCOL_VERSION):
+        sys.exit(f"The files of FLoBC {released} are not replaced; if a rule changed, raise PROTOCOL_VERSION.")
     with tempfile.TemporaryDirectory() as scratch:
         make_files(Path(scratch, "files"))
         packed = shutil.make_archive(f"{scratch}/files", "xztar", f"{scratch}/files", owner="root", group="root")
-        shutil.copy(packed, FOLDER / f"{__version__}.tar.xz")
+        shutil.copy(packed, get_stored_path())

@@ -105,6 +105,7 @@ def build_genesis(
     if params.admission.mode == "invite":
         admission: AdmissionParams = replace(params.admission, operator=OPERATOR.public_key)
         params = replace(params, admission=admission)
+    members = {"validator": identities("validator", validators), "trainer": identities("trainer", trainers)}
     return Genesis(
         version=PROTOCOL_VERSION,
         name="dialogue",
@@ -116,6 +117,7 @@ def build_genesis(
         validators=tuple(one.public_key for one in identities("validator", validators)),
         trainers=tuple(one.public_key for one in identities("trainer", trainers)),
         params=params,
+        names={one.public_key: f"{role}-{at}" for role, nodes in members.items() for at, one in enumerate(nodes)},
     )
 
 
@@ -293,11 +295,17 @@ class Chain:
         invitation = Invitation(self.state.chain, operator.public_key, secret.public_key, max_joins, expires_height)
         return sign(invitation, operator)
 
-    def join(self, who: Identity, invitation: Invitation | None = None, secret: Identity | None = None) -> bytes:
+    def join(
+        self,
+        who: Identity,
+        invitation: Invitation | None = None,
+        secret: Identity | None = None,
+        name: str = "joiner",
+    ) -> bytes:
         """``who`` asks to be let in; ``secret`` countersigns."""
-        join = Join(self.state.chain, who.public_key, invitation)
+        join = Join(self.state.chain, who.public_key, name, invitation)
         if invitation is not None and secret is not None:
-            message = countersigning_bytes(self.state.chain, who.public_key, invitation.invite_key)
+            message = countersigning_bytes(self.state.chain, who.public_key, invitation.invite_key, name)
             join = replace(join, countersignature=secret.sign(message))
         return self.say(join, who)
 

@@ -95,19 +95,15 @@ def get_width(kind):
     return (int(kind[1:]) // 8, kind[0] == "I") if re.fullmatch(r"[UI]\d+", kind) else (1, False)
 
 
-LAYOUTS, *EARLIER = (SPEC / "LAYOUTS.md").read_text().split("## What differs in version ")
+LAYOUTS = (SPEC / "LAYOUTS.md").read_text()
 CHAINS = Wire(LAYOUTS.partition("## Studies")[0])
 STUDIES = Wire(LAYOUTS)
 RECORD_RULE = (SPEC / "WIRE.md").read_text().partition("**WIRE-10**")[2].partition("Other types")[0]
 RECORDS = {int(code): name for code, name in re.findall(r"(\d+) ([A-Z]\w+)", RECORD_RULE)}
 
 
-def get_wire(version, sections=LAYOUTS.partition("## Studies")[0]):  # noqa: B008 - a constant
-    return Wire(sections + "".join(text for text in EARLIER if text.startswith(f"{version}\n")))
-
-
 def read_genesis(data):
-    return get_wire(int.from_bytes(data[:2])).decode(data, "Genesis")
+    return CHAINS.decode(data, "Genesis")
 
 
 def tag(name):
@@ -152,7 +148,7 @@ def check_body(wire, header, body):
 
 def check_blocks(genesis, encoded, chain):
     """Return the blocks from height 1 on."""
-    wire = get_wire(genesis["version"])
+    wire = CHAINS
     require(wire.digest(genesis, "Genesis") == chain, "CHAIN-1")
     blocks = [wire.decode(data, "Block") for data in encoded]
     validators = genesis["validators"]
@@ -189,7 +185,7 @@ def verify_export(path, chain):
             require(update in updates and update["payload_root"] == root, "WIRE-16")
     for frame in split_frames(entries["log"], extra=4):
         require(zlib.crc32(frame[4:]).to_bytes(4) == frame[:4], "CHAIN-44")
-    return get_wire(genesis["version"]).digest(blocks[-1]["header"], "Header")
+    return CHAINS.digest(blocks[-1]["header"], "Header")
 
 
 def verify_model(folder, chain):
@@ -235,17 +231,7 @@ def check_record(record, kind, federation):
     digest = hashlib.sha256(STUDIES.cover(record, "BoardRecord")).digest()
     require_signature(record["site"], record["signature"], tag("BoardRecord") + digest)
     body = bytes.fromhex(record["body"])
-    return digest.hex(), (read_proposal(body) if kind == "Proposal" else STUDIES.decode(body, kind))
-
-
-def read_proposal(body):
-    """The fields before its genesis are the same in all versions, and the genesis begins with its version."""
-    stream = io.BytesIO(body)
-    for name, kind in STUDIES.messages["Proposal"].items():
-        if name == "genesis":
-            break
-        STUDIES.read(stream, *kind)
-    return get_wire(STUDIES.read(stream, "U16"), LAYOUTS).decode(body, "Proposal")
+    return digest.hex(), STUDIES.decode(body, kind)
 
 
 def check_shown(shown, kind, key, federation):
@@ -268,7 +254,14 @@ def verify_study(folder, federation):
     start = {"study": study, "consents": proof["consents"], "signature": proof["start_signature"]}
     salt, _ = check_shown(start, "Start", proof["proposal"]["site"], federation)
     nodes = {f"{role}s": sorted(filter(None, (each[role] for each in consents))) for role in ("trainer", "validator")}
-    chain = get_wire(proposal["genesis"]["version"]).digest(proposal["genesis"] | nodes | {"salt": salt}, "Genesis")
+    sites = {key: name for name, key in keys.items()}
+    names = {
+        consent[role]: sites[record["site"]]
+        for record, consent in zip(proof["consents"], consents, strict=True)
+        for role in ("trainer", "validator")
+        if consent[role]
+    }
+    chain = CHAINS.digest(proposal["genesis"] | nodes | {"salt": salt, "names": names}, "Genesis")
     verify_export(folder / "chain.flobc.zip", chain)
     model = verify_model(folder / "model", chain)
     bodies = {

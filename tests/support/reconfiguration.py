@@ -56,7 +56,9 @@ class ChangingChain(Chain):
         state = self.state
         keys = state.validators if validators is None else list_keys(validators)
         configuration = Configuration(keys, change_params(state.params, **changes), state.configuration.training)
-        return Plan(state.chain, state.configured_at, configuration, list_keys(admitted), list_keys(removed))
+        added = [key for key in (*keys, *list_keys(admitted)) if key not in state.validators]
+        names = {key: f"node-{key.hex()[:6]}" for key in added}
+        return Plan(state.chain, state.configured_at, configuration, list_keys(admitted), list_keys(removed), names)
 
     def approve(self, validator: int | Identity, plan: Plan | None) -> bytes:
         who = self.validators[validator] if isinstance(validator, int) else validator

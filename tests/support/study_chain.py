@@ -25,7 +25,7 @@ ROUNDS = 3
 def start_study(seeded: PreparedChain, **changes) -> tuple[PreparedChain, ServiceChain]:
     """Return the seeded with the study's genesis and keys, in the order of ``CONSENTED``, and the study's chain."""
     sites = Sites()
-    genesis = replace(seeded.genesis, trainers=(), validators=())
+    genesis = replace(seeded.genesis, trainers=(), validators=(), names={})
     changes = {"files": CODE, "rounds": ROUNDS, "min_sites": genesis.params.sync.min_updates, **changes}
     proposal = build_proposal(genesis=genesis, **changes)
     sites.propose(proposal, CONSENTED)

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import pytest
+from flobc.protocol.earlier_encodings import describe_layouts, get_class
+from flobc.protocol.releases import LAYOUTS, RELEASES
 
 from flobc.errors import UnknownVersionError
 from flobc.model_export.proof import hash_files
 from flobc.protocol.blocks import Reason
-from flobc.protocol.earlier_encodings import describe_layouts, get_class
 from flobc.protocol.encoding import U16, U32, Key, compute_digest, decode, encode
 from flobc.protocol.params import PrivacyParams
-from flobc.protocol.releases import LAYOUTS, RELEASES
 from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.doctor_checks import examine_site

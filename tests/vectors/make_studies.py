@@ -15,8 +15,7 @@ from tempfile import TemporaryDirectory
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.masking import Cohort, CohortTrainer, Party, Seeds, deal
-from flobc.protocol.releases import RELEASES
-from flobc.protocol.versions import PAGE_FORMAT
+from flobc.protocol.versions import PAGE_FORMAT, PROTOCOL_VERSION, RELEASES, find_protocol_release
 from flobc.studies.page.results_page import render_results
 from flobc.studies.results.figures import parse_figures
 from flobc.studies.results.results import Results, SiteResult
@@ -24,6 +23,7 @@ from flobc.studies.site.study_export import verify_export
 from flobc.study_proof.federation import Change, approve_version, build_next_version
 from flobc.study_proof.record_files import describe_body
 from flobc.study_proof.records import Report, Status, Stop, format_figures
+from tests.releases.files import get_stored_path
 from tests.support.simulated_patients import KINDS, draw_figures
 from tests.support.studies import CARDS, FEDERATION, KEYS, NAMES, sign
 from tools.generated import write_or_check
@@ -93,7 +93,7 @@ def describe_record(body):
 @contextmanager
 def unpacked_release():
     with TemporaryDirectory() as folder:
-        shutil.unpack_archive(HERE.parent / "releases" / "1.0.0.tar.xz", folder)
+        shutil.unpack_archive(get_stored_path(), folder)
         yield Path(folder)
 
 
@@ -111,18 +111,22 @@ def hash_pages(figures, release):
 
 
 def build_pages():
-    """The statistics are stored too, so that only a change of the page changes its digests."""
+    """The statistics are stored too, so that only a change of the page changes its digests.
+
+    Of a released page format, only the digests of the stored study change, with the files of a new protocol version.
+    """
+    if any(release.page_format == PAGE_FORMAT for release in RELEASES.values()):
+        pages = json.loads((HERE / "pages.json").read_text())
+        with unpacked_release() as release:
+            is_pinned = find_protocol_release(PROTOCOL_VERSION) is not None
+            return pages | {"digests": pages["digests"] | ({} if is_pinned else hash_pages({}, release))}
+
     figures = {kind: [draw_figures(kind, 150, seed=seed).model_dump_json() for seed in range(3)] for kind in KINDS}
     with unpacked_release() as release:
         return {"page_format": PAGE_FORMAT, "digests": hash_pages(figures, release), "figures": figures}
 
 
 if __name__ == "__main__":
-    fresh = {HERE / "masks.json": format_json(build_masks()), HERE / "studies.json": format_json(build_studies())}
-    if any(versions["flobc-results"] == PAGE_FORMAT for versions in RELEASES.values()):
-        print(
-            f"pages.json stays, because page format {PAGE_FORMAT} is released; to change the page, raise PAGE_FORMAT."
-        )
-    else:
-        fresh[HERE / "pages.json"] = format_json(build_pages())
+    vectors = {"masks": build_masks(), "studies": build_studies(), "pages": build_pages()}
+    fresh = {HERE / f"{name}.json": format_json(data) for name, data in vectors.items()}
     sys.exit(write_or_check(fresh, sys.argv[1:], "make vectors"))

@@ -126,13 +126,13 @@ MEMBERS = Row(
         "Seals by validator",
         "Seals of each validator in certificates. A certificate contains only a quorum of seals, so fast validators "
         "have more. 0 means that a validator is silent.",
-        Query(chain_max(rate("flobc_seals_total"), "validator"), "validator {{validator}}"),
+        Query(chain_max(rate("flobc_seals_total"), "validator"), "{{validator}}"),
         unit=PER_SECOND,
     ),
     Panel(
         "Mismatched models by validator",
         "Normally 0, because the same updates give the same model on every machine.",
-        Query(chain_max(increase("flobc_ready_mismatches_total"), "validator"), "validator {{validator}}"),
+        Query(chain_max(increase("flobc_ready_mismatches_total"), "validator"), "{{validator}}"),
     ),
     Panel(
         "Evidence by role",

@@ -76,15 +76,13 @@ LEARNING = Row(
         "Loss by validator",
         "The median normally falls. Validators test one model on different shards, so their lines are parallel.",
         Query(chain_state(pick("flobc_model_loss")), "median"),
-        Query(chain_state(pick("flobc_validator_loss"), "validator"), "validator {{validator}}"),
+        Query(chain_state(pick("flobc_validator_loss"), "validator"), "{{validator}}"),
     ),
     Panel(
         "Metric by validator",
         "The round's base model on each shard. A line far from the others means unusual data or a faulty validator.",
         Query(chain_state(pick("flobc_model_metric"), "metric"), "{{metric}}, median"),
-        Query(
-            chain_state(pick("flobc_validator_metric"), "validator", "metric"), "{{metric}}, validator {{validator}}"
-        ),
+        Query(chain_state(pick("flobc_validator_metric"), "validator", "metric"), "{{metric}}, {{validator}}"),
     ),
     Panel(
         "Rise of the loss relative to its limit",

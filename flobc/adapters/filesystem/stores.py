@@ -99,10 +99,10 @@ def _find_chunks(
     return places
 
 
-def decode_block(data: bytes, name: object, layout: type[Block] = Block) -> Block:
+def decode_block(data: bytes, name: object) -> Block:
     """Decode a block's file. **Raises** DataError if it is damaged; the message contains ``name``."""
     try:
-        return decode(layout, data)
+        return decode(Block, data)
     except RemoteProtocolError as error:
         raise DataError(f"The block file {name} is damaged ({error}); replace it with an intact copy.") from error
 

@@ -45,7 +45,6 @@ from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import Block
-from flobc.protocol.earlier_encodings import get_class
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
 from flobc.protocol.genesis import Genesis, decode_genesis
@@ -97,19 +96,14 @@ def get_model_entry(digest: bytes) -> str:
 class ExportReader(ChainReader):
     """An export, opened for reading. ``open_file`` opens it if ``path`` is not a local file.
 
-    With ``reads_earlier``, the chain may be of an earlier protocol version. The caller must then not replay it.
-
     **Raises** VersionError if the file has another version, and DataError if its manifest or genesis is damaged.
     """
 
     is_excerpt = True
 
-    def __init__(
-        self, path: Path | str, open_file: Callable[[], IO[bytes]] | None = None, *, reads_earlier: bool = False
-    ) -> None:
+    def __init__(self, path: Path | str, open_file: Callable[[], IO[bytes]] | None = None) -> None:
         self.name = str(path)  # for the messages below
         self._open_file = open_file
-        self._reads_earlier = reads_earlier
         self._file = None if open_file is None else open_file()
         with self._damage_named():
             self._zip = zipfile.ZipFile(self._file or path)
@@ -119,7 +113,6 @@ class ExportReader(ChainReader):
             raise DataError(f"{path} is not a {FORMAT} export; give a file made by: flobc chain export")
         read_format(FORMAT, manifest, self.name)
         genesis = require_usable(self._read_genesis(find_release(manifest)), self.name)
-        self._version = genesis.version
         height = max((int(name[7:-6]) for name in self._names if _is_block_entry(name)), default=0)
         super().__init__(self.name, genesis, height, self._read_checkpoint(CHECKPOINT))
         self.end = self._read_checkpoint(END)
@@ -164,7 +157,7 @@ class ExportReader(ChainReader):
 
     def _read_genesis(self, release: str | None) -> Genesis:
         try:
-            return decode_genesis(self._read(GENESIS) or b"", self.name, release, reads_earlier=self._reads_earlier)
+            return decode_genesis(self._read(GENESIS) or b"", self.name, release)
         except RemoteProtocolError as error:
             raise DataError(f"The genesis in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -188,7 +181,7 @@ class ExportReader(ChainReader):
     def _read_checkpoint(self, entry: str) -> Checkpoint | None:
         data = self._read(entry)
         try:
-            return None if data is None else decode(get_class(Checkpoint, self._version), data)
+            return None if data is None else decode(Checkpoint, data)
         except RemoteProtocolError as error:
             raise DataError(f"The checkpoint in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -208,7 +201,7 @@ class ExportReader(ChainReader):
         """Return the stored block at this height, or None."""
         entry = get_block_entry(height)
         data = self._read(entry)
-        return None if data is None else decode_block(data, self._label(entry), get_class(Block, self._version))
+        return None if data is None else decode_block(data, self._label(entry))
 
     def has_block(self, block: Block) -> bool:
         """Return whether this block is stored."""
@@ -235,7 +228,7 @@ class ExportReader(ChainReader):
         """Return the unchecked headers of a best model that is older than the blocks. **Raises** DataError."""
         data = self._read(BEST)
         try:
-            return None if data is None else decode(get_class(BestModel, self._version), data)
+            return None if data is None else decode(BestModel, data)
         except RemoteProtocolError as error:
             raise DataError(f"The best model in {self.name} is damaged ({error}); export the chain again.") from error
 
@@ -276,7 +269,7 @@ class ExportReader(ChainReader):
         return size_bytes != offset + index_bytes
 
     def _open_again(self) -> ChainReader:
-        return ExportReader(self.name, self._open_file, reads_earlier=self._reads_earlier)
+        return ExportReader(self.name, self._open_file)
 
     def close(self) -> None:
         """Close the file."""

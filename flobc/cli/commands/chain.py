@@ -17,6 +17,7 @@ from flobc.chain.annotations import Annotations
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import export_chain
+from flobc.chain.node_names import read_names
 from flobc.chain.offchain_metadata import find_last_height
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.summary import describe_block
@@ -171,8 +172,13 @@ def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, c
         print_row(titles, titles)
     first = max(reader.first, height - (WINDOW if is_live else LAST_BLOCKS) + 1)
     watching: AbstractContextManager[LiveWatch | None] = LiveWatch() if is_live else nullcontext()
+    looked_up: set[bytes] = set()
     with watching as live:
         for block in reader.follow_blocks(first):
+            if unnamed := {item.trainer for item in block.body.decisions} - annotations.names.keys() - looked_up:
+                looked_up |= unnamed
+                with closing(reader.reopen()) as newest:
+                    annotations = dataclasses.replace(annotations, names=read_names(newest))
             shown = describe_with_names(reader.genesis, block, annotations)
             if live is not None:
                 live.show(shown, block.height > height, reader.read_tests())
@@ -223,7 +229,7 @@ def contribution(
         "Contributions are parts of the fall of the validators' loss; `flobc docs contribution` explains their limits."
     )
     names = {key.hex(): name for key, name in annotations.names.items()}
-    data = describe_statement(statement) | ({} if annotations.study is None else {"names": names})
+    data = describe_statement(statement) | {"names": names}
     console.answer(data, shown, (TITLES, rows), hint)
 
 

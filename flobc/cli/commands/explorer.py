@@ -94,8 +94,8 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
     try:
         annotations = location.read_annotations(reader)
     except TransientError:  # the explorer itself waits for the ledgers
-        console.warn("No ledger answers, so the pages will lack a study's names; start again later to see them.")
-        annotations = Annotations() if location.path is None else find_annotations(location.path)
+        console.warn("No ledger answers, so the pages will lack the chain's study, if it has one; start again later.")
+        annotations = Annotations(reader.genesis.names) if location.path is None else find_annotations(location.path)
     server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations))
     try:
         _announce_and_wait(location.describe(reader), server.start(f"{host}:{port}"), console)

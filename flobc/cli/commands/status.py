@@ -74,6 +74,7 @@ def status(location: ChainLocation, console: Console) -> None:
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     data["site_table"] = describe_site_table(table)
     data["readers"] = readers
+    data["names"] = {key.hex(): annotations.names[key] for key in annotations.sort_by_name(annotations.names)}
     data |= describe_members(annotations) | ({"study_facts": facts} if facts else {})
     console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
     if table is not None and not console.json:

@@ -256,7 +256,7 @@ def _verify_folder(folder: Path, pins: Pins, console: Console) -> None:
 
 
 def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bool) -> None:
-    from flobc.cli.export_report import describe_export, list_export_warnings, show_export  # noqa: PLC0415
+    from flobc.cli.export_report import describe_export, show_export  # noqa: PLC0415
     from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
     if pins.head is not None and not (folder / STUDY).exists():
@@ -274,7 +274,7 @@ def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bo
     study = report.deliveries[0].outcome.study
     if full and study.proposed.proposal.rounds:
         raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")
-    warnings = [*list_export_warnings(report), *pins.list_warnings(study)]
+    warnings = [*report.unchecked, *pins.list_warnings(study)]
     for warning in warnings:
         console.warn(warning)
     limits = pins.list_limits(study, has_blocks=bool(report.headers))

@@ -37,7 +37,7 @@ function requireRows(decisions) {
   rows.forEach((row, place) => {
     const decision = decisions[place];
     const [update, , base, outcome, score, weight, staleness, explanation] = [...row.cells].map((cell) => cell.textContent.trim());
-    const trainer = row.cells[1].querySelector("code").textContent; // its name is not part of the chain
+    const trainer = row.cells[1].querySelector("code").textContent; // its name is not in the block
     const same = decision.update.startsWith(update) && decision.trainer.startsWith(trainer) && base === decision.base_height
       && outcome === describeOutcome(decision) && isScore(score, decision) && isWeight(weight, decision.share)
       && staleness === String(decision.staleness) && explanation === decision.explanation;

@@ -62,7 +62,7 @@ def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[st
     """Return the rows of :func:`measure_sites` for a script, whose examples stand for its sites. **Shapes**: (D,)."""
     sites = (nodes[index : index + 1] for index in range(len(nodes)))
     return [
-        {"site": f"trainer {index}", "examples": task.evaluate(vector, site).examples, **measure(task, vector, site)}
+        {"site": f"trainer-{index}", "examples": task.evaluate(vector, site).examples, **measure(task, vector, site)}
         for index, site in enumerate(sites)
     ]
 

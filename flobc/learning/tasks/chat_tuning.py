@@ -267,7 +267,7 @@ def _choose_precision(base: str) -> dict[str, Any]:
 def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
     """Return an exported adapter on its base, which must be the chain's (CHAIN-19). **Raises** UsageError."""
     try:
-        tensors = decode_genesis((folder / "genesis").read_bytes(), str(folder), reads_earlier=True).model.tensors
+        tensors = decode_genesis((folder / "genesis").read_bytes(), str(folder)).model.tensors
     except (OSError, ProtocolError) as error:
         raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
     peft = import_library("peft")

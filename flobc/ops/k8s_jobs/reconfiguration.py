@@ -263,7 +263,8 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, ask
             f"This release has the keys of {len(present)} of the chain's {len(state.validators)} validators, but "
             f"{state.quorum} must approve a change; make it with flobc ops reconfigure first."
         )
-    return build_plan(state, Changes(wanted - present, present - wanted, training=training), asked.params)
+    names = {key.public_key: name for name, key in keys.items()}
+    return build_plan(state, Changes(wanted - present, present - wanted, training=training, names=names), asked.params)
 
 
 def _withdraw(

@@ -29,7 +29,7 @@ from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.errors import FlobcError, TransientError, UsageError
 from flobc.ops.local.launcher import stop_processes
 from flobc.ops.local.reconfiguration import set_validators
-from flobc.ops.local.system import INVITATION, Say, save_names, start_node
+from flobc.ops.local.system import INVITATION, Say, start_node
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
 from flobc.protocol.genesis import get_chain_id
@@ -151,7 +151,6 @@ class LocalScaler:
             ensure_unused_key(self._root / "nodes" / f"trainer-{index}" / "key")
         for index in sorted(wanted):
             self._start(scaled, "trainer", index)
-        save_names(self._root, scaled)
 
     def _stop(self, role: ScaledRole, indexes: Iterable[int]) -> None:
         processes = [get_process(self._root, role, index) for index in indexes]

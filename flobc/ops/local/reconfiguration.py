@@ -16,6 +16,7 @@ from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.local_system_directory import get_process, load_plan, save_plan
 from flobc.chain.reconfiguration import approve_validators, wait_for_plan
 from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.config.process_names import name_by_number
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.launcher import HOST, stop_processes
 from flobc.ops.local.system import Say, ensure_key, start_node, wait_until_serving
@@ -31,7 +32,8 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
     carries out the change within ``timeout_s``.
     """
     genesis = load_genesis(root)
-    wanted = [ensure_key(root, "validator", index).public_key for index in range(count)]
+    identities = [ensure_key(root, "validator", index) for index in range(count)]
+    wanted = {identity.public_key: name_by_number("validator", index) for index, identity in enumerate(identities)}
     _start_validators(root, count, say)
     system = load_plan(root)
     keys = [load_key_file(path) for path in sorted((root / "nodes").glob("validator-*/key"))]

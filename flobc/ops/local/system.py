@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import json
 import logging
 import os
 from collections.abc import Callable, Sequence
@@ -31,7 +30,6 @@ from flobc.adapters.grpc import is_serving
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
-    NAMES,
     VALIDATORS,
     SystemPlan,
     get_process,
@@ -53,6 +51,7 @@ from flobc.chain.run_directory import (
     validate_room_for_system,
 )
 from flobc.config.attack_notation import name_attackers
+from flobc.config.process_names import INDEX
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.data.partitioning import BY_SITE
@@ -66,6 +65,7 @@ from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processe
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
+from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
@@ -74,7 +74,7 @@ from flobc.protocol.params import list_plugin_rules
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.attacks.poisoning import OmniscientAttack
 from flobc.research.attacks.registry import build_attacks, read_attacks
-from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
+from flobc.runtime.settings import FILE_PREFIX
 from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
@@ -90,7 +90,9 @@ Trainers outside the genesis join with it.
 Say = Callable[[str], None]
 
 
-def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: int) -> None:
+def create_system(
+    root: Path, settings: ResolvedSettings, task: Task, ledgers: int, names: GivenNames = NO_NAMES
+) -> None:
     """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings.
 
     ``ledgers`` is 0 if the services may run elsewhere, so that this machine may lack the data of a task with code.
@@ -123,7 +125,7 @@ def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: i
         logger.warning("%s", warning)
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
-    prepared = prepare_chain(settings, task, (trainers, validators), shards)
+    prepared = prepare_chain(settings, task, (trainers, validators), shards, names)
     save_sites(root, () if shards is None else list_sites(prepared, shards))
     (root / "initial").mkdir(exist_ok=True)
     FileModels(root / "initial").put(prepared.genesis.initial_model, prepared.initial_model)
@@ -167,7 +169,6 @@ def start_system(
         plan = _draw_plan(ledgers, settings, trainers_per_process)
         save_plan(root, dataclasses.replace(plan, keeps_updates=keep_updates, keep_blocks=keep_blocks))
     plan = load_plan(root)
-    save_names(root, plan)
     say("Kafka ...")
     kafka = ensure_server(get_server(root, "kafka"), lambda port: start_kafka(root / "kafka", port).address, plan.kafka)
     say("Redis ...")
@@ -191,13 +192,6 @@ def start_system(
     start_nodes(root, settings, plan, plan.list_nodes())
     _wait_until_ready(root, plan)
     return plan
-
-
-def save_names(root: Path, plan: SystemPlan) -> None:
-    """Write the names of the trainers that have a key, for web pages and reports, which must not read secret keys."""
-    paths = {index: root / "nodes" / f"trainer-{index}" / "key" for index in range(plan.trainers)}
-    names = {load_key_file(path).public_key.hex(): f"trainer {at}" for at, path in paths.items() if path.exists()}
-    write_atomically(root / NAMES, [json.dumps(names, indent=2).encode()])
 
 
 def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes: Sequence[tuple[str, int]]) -> None:
@@ -299,7 +293,7 @@ def _build_environment(
     validators = f"{FILE_PREFIX}{root / VALIDATORS}"
     if role == "explorer":
         environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}
-        environment |= {"NAMES": str(root / NAMES), "ROUNDS": str(plan.rounds)}
+        environment["ROUNDS"] = str(plan.rounds)
         if (root / SITE_NODES).exists():
             environment["SITES"] = str(root / SITE_NODES)
     elif role == "ledger":
@@ -330,7 +324,7 @@ def _build_environment(
         if (root / INVITATION).is_file():
             environment["INVITATION"] = str(root / INVITATION)
         if plan.trainers_per_process > 1:
-            environment["KEY"] = str(root / "nodes" / f"trainer-{KEY_INDEX}" / "key")
+            environment["KEY"] = str(root / "nodes" / f"trainer-{INDEX}" / "key")
             environment["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
     if plan.traces and role != "explorer":
         environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")

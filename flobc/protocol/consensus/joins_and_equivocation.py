@@ -15,6 +15,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
+from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.reconfiguration import can_decide
 from flobc.protocol.consensus.state import ChainState, KnownHeader, build_identity_key, is_in_window
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
@@ -30,6 +31,7 @@ from flobc.protocol.messages import (
     decode_record,
     verify_message,
 )
+from flobc.protocol.names import choose_name, is_valid_name
 from flobc.protocol.trust_policies import admit
 
 
@@ -45,7 +47,7 @@ def _validate_invitation(state: ChainState, join: Join) -> Invitation:
     used = state.core.invitations.get(invitation.invite_key, 0)
     if used >= invitation.max_joins:
         raise RemoteProtocolError("CHAIN-9", f"at most {invitation.max_joins} joins", f"{used} before this one")
-    message = countersigning_bytes(state.chain, join.trainer, invitation.invite_key)
+    message = countersigning_bytes(state.chain, join.trainer, invitation.invite_key, join.name)
     if not verify_signature(invitation.invite_key, message, join.countersignature):
         raise RemoteProtocolError("CHAIN-9", "the invitation key's countersignature", "another")
     return invitation
@@ -78,6 +80,8 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
         raise RemoteProtocolError("CHAIN-9", "a key that is not a member yet", join.trainer.hex()[:12])
     if join.trainer in core.removed:
         raise RemoteProtocolError("CHAIN-9", "a trainer that no plan has removed", join.trainer.hex()[:12])
+    if not is_valid_name(join.name):
+        raise RemoteProtocolError("CHAIN-50", "a valid name", "another")
     if not count_free_places(state):
         raise RemoteProtocolError(
             "CHAIN-9",
@@ -90,6 +94,9 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
     if admission.mode == "invite":
         key = _validate_invitation(state, join).invite_key
         invitations = {**invitations, key: invitations.get(key, 0) + 1}
+
+    names = get_names(state.genesis, core)
+    name = names.get(join.trainer) or choose_name(join.name, names.values(), is_vouched=admission.mode == "invite")
     entry = TrainerEntry(core.height, by_genesis=False)
     return replace(
         state,
@@ -99,6 +106,7 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
             trainers={**core.trainers, join.trainer: entry},
             joins=core.joins + 1,
             invitations=invitations,
+            names={**core.names, join.trainer: name},
         ),
     )
 

@@ -24,6 +24,7 @@ from dataclasses import replace
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Plan
 from flobc.protocol.consensus.erasure import get_agreed_height
+from flobc.protocol.consensus.node_names import name_added_nodes
 from flobc.protocol.consensus.state import ApprovalEntry, ChainState, CoreState, ScheduledPlan
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import compute_digest
@@ -35,6 +36,7 @@ from flobc.protocol.genesis import (
     validate_validators,
 )
 from flobc.protocol.messages import Approve
+from flobc.protocol.names import validate_member_names
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import get_oldest_base
@@ -85,6 +87,8 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
             raise UsageError(f"The {name} of a chain cannot change; leave it out of the plan, or start another chain.")
     trainers = _list_trainers(state, plan)
     validate_validators(plan.configuration.validators, trainers, "plan")
+    added = [key for key in plan.configuration.validators if key not in state.validators]
+    validate_member_names(plan.names, (added, plan.admitted), "plan")
     if not can_decide(state, plan):
         raise UsageError(
             "The plan keeps so many convicted validators, whose votes do not count, that the others are not a quorum; "
@@ -213,6 +217,7 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
         trust=carry(new.trust, old.trust, core.trust, sorted(trainers), core.height),
         trainers=trainers,
         removed=removed,
+        names=core.names | name_added_nodes(state.genesis, core, plan),
         pending=pending,
         oldest_base=oldest_base,
         norm_bounds=bounds,

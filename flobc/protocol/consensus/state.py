@@ -48,7 +48,8 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import draw_next_sample, is_available
 from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, replace_fields, tagged
-from flobc.protocol.genesis import Genesis, get_chain_id, validate_recorded_genesis
+from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
+from flobc.protocol.identity import short_id
 from flobc.protocol.masking import Cohort, build_first_cohort
 from flobc.protocol.messages import (
     BaseReport,
@@ -174,7 +175,8 @@ class CoreState:
     if the params draw only some of them (SYNC-17). ``grace_timeouts`` are the validators that no longer wait for the
     answers of overdue trainers (SYNC-25). ``base_models`` has the earlier models from which an update can still come,
     by height, if updates are scored alone (ROUND-4).
-    ``scheme_state`` and ``selection_state`` belong to plug-ins (CHAIN-49).
+    ``scheme_state`` and ``selection_state`` belong to plug-ins (CHAIN-49). ``names`` has the name of each node that
+    came after the genesis, also after it has left (CHAIN-52).
 
     Joint scoring keeps these fields from round to round:
 
@@ -237,6 +239,7 @@ class CoreState:
     lowest_losses: dict[Key, U32] = dataclasses.field(default_factory=dict)
     scheme_state: bytes = b""
     selection_state: bytes = b""
+    names: dict[Key, str] = dataclasses.field(default_factory=dict)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -402,6 +405,10 @@ class ChainState:
         planned = () if scheduled is None else scheduled.plan.configuration.validators
         return tuple(key for key in planned if key not in self.validators)
 
+    def get_name(self, key: bytes) -> str:
+        """Return a node's name, or the beginning of its key if this state has no name for it."""
+        return self.genesis.names.get(key) or self.core.names.get(key) or short_id(key)
+
     @property
     def configured_at(self) -> int:
         """The height of the block that made the configuration in force; 0 for the genesis."""
@@ -555,7 +562,7 @@ def build_initial_state(genesis: Genesis) -> ChainState:
 
     **Raises** UsageError if no chain can run with this genesis.
     """
-    validate_recorded_genesis(genesis)
+    validate_genesis(genesis)
     chain = get_chain_id(genesis)
     trainers = {trainer: TrainerEntry(0, by_genesis=True) for trainer in genesis.trainers}
     core = CoreState(

@@ -38,6 +38,7 @@ class StateLeaf:
     entry: TrainerEntry | None
     removed: U32 | None
     invitations: U32 | None
+    name: str | None
     drawn: tuple[U64, ...]
     known: dict[bytes, KnownHeader]
     pending: PendingUpdate | None
@@ -87,6 +88,7 @@ class StateTree:
             base_models={},
             forgets={},
             removed={},
+            names={},
             scheme_state=b"",
             selection_state=b"",
             samples=dict.fromkeys(core.samples, ()),
@@ -109,7 +111,7 @@ def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
     newest = {header.trainer: identity for identity, header in identities}
     accepted = {header.trainer: identity for identity, header in identities if header.accepted_height is not None}
     for key, next_key in zip(keys, (*keys[1:], None), strict=True):
-        standing = (core.trainers.get(key), core.removed.get(key), core.invitations.get(key))
+        standing = (core.trainers.get(key), core.removed.get(key), core.invitations.get(key), core.names.get(key))
         known = {each[key]: core.known[each[key]] for each in (newest, accepted) if key in each}
         pending = core.pending.get(known[newest[key]].update) if known else None
         yield StateLeaf(key, next_key, *standing, tuple(drawn[key]), known, pending)
@@ -132,6 +134,7 @@ def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes])
         trainers={leaf.key: leaf.entry for leaf in leaves if leaf.entry is not None},
         removed={leaf.key: leaf.removed for leaf in leaves if leaf.removed is not None},
         invitations={leaf.key: leaf.invitations for leaf in leaves if leaf.invitations is not None},
+        names={leaf.key: leaf.name for leaf in leaves if leaf.name is not None},
         samples={base: tuple(leaf.key for leaf in leaves if base in leaf.drawn) for base in core.samples},
         known={identity: known for leaf in leaves for identity, known in leaf.known.items()},
         pending={item.header.update_id: item for leaf in leaves if (item := leaf.pending) is not None},

@@ -37,7 +37,6 @@ from flobc.protocol.consensus.state import (
 )
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal
-from flobc.protocol.versions import is_current
 
 Certificate = tuple[Seal, ...]
 FindHeader = Callable[[int], CertifiedHeader | None]
@@ -87,8 +86,7 @@ class LightClient:
             raise VerificationError(
                 height, "CHAIN-8", f"the block at height {height} claims to be block {header.height}"
             )
-        # The header of the genesis has the digest of a state, whose old layouts are not kept. The chain id suffices.
-        if header.parent != parent and (height > 1 or is_current(self.genesis.version)):
+        if header.parent != parent:
             named = header.parent.hex()[:12]
             raise VerificationError(
                 height, "CHAIN-8", f"the block names parent {named}, but block {height - 1} is {parent.hex()[:12]}"

@@ -89,7 +89,9 @@ class FaultyEngine(SimulationEngine):
         if admission == "allowlist" or index not in self._late:
             return None
         invited = None if admission != "invite" else self._scenario.run.invited or len(self._late)
-        return build_join(self.state.chain, self._deps.prepared.trainers[index], self._settings.seed, invited)
+        trainer = self._deps.prepared.trainers[index]
+        name = self._deps.prepared.names[trainer.public_key]
+        return build_join(self.state.chain, trainer, name, self._settings.seed, invited)
 
     def _start_nodes(self) -> None:
         plan_churn(self._scenario, self._settings, self.clock, self._start, self._end, self._change_members)
@@ -116,7 +118,8 @@ class FaultyEngine(SimulationEngine):
             state = validator.follower.state
             removed = tuple(sorted(unwanted.intersection(state.core.trainers)))
             configuration = Configuration(validators, state.params, state.configuration.training)
-            plan = Plan(state.chain, state.configured_at, configuration, removed=removed)
+            names = {key: prepared.names[key] for key in validators if key not in state.validators}
+            plan = Plan(state.chain, state.configured_at, configuration, removed=removed, names=names)
             approval = build_approval(state, identity, plan if removed or validators != state.validators else None)
             if approval is not None:
                 validator.follower.publish(approval)
@@ -328,16 +331,16 @@ class Uplink:
         self._simulation.log.append(value)
 
 
-def build_join(chain: bytes, trainer: Identity, seed: int, invited: int | None) -> Join:
+def build_join(chain: bytes, trainer: Identity, name: str, seed: int, invited: int | None) -> Join:
     """Return a trainer's unsigned request to join.
 
     ``invited`` is the number of joins that the invitation allows; None means that no invitation is needed. All joining
     trainers use the same invitation.
     """
     if invited is None:
-        return Join(chain, trainer.public_key, None)
+        return Join(chain, trainer.public_key, name, None)
     operator = derive_operator(seed)
     secret = derive_identity(seed, "invitation", 0)
     unsigned = Invitation(chain, operator.public_key, secret.public_key, invited, _LAST_HEIGHT)
-    message = countersigning_bytes(chain, trainer.public_key, secret.public_key)
-    return Join(chain, trainer.public_key, sign(unsigned, operator), secret.sign(message))
+    message = countersigning_bytes(chain, trainer.public_key, secret.public_key, name)
+    return Join(chain, trainer.public_key, name, sign(unsigned, operator), secret.sign(message))

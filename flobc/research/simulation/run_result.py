@@ -408,9 +408,8 @@ class RunResult:
 
     @cached_property
     def names(self) -> dict[bytes, str]:
-        """The names of trainers and validators by their public keys, such as ``trainer 0``."""
-        validators = {item.public_key: f"validator {number}" for number, item in enumerate(self.prepared.validators)}
-        return validators | {key: f"trainer {number}" for key, number in self._numbers.items()}
+        """The names of trainers and validators by their public keys, such as ``trainer-0``."""
+        return {**self.prepared.names, **self.state.core.names}
 
     @cached_property
     def vector(self) -> Vector:

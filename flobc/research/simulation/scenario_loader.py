@@ -24,6 +24,7 @@ from flobc.learning.task_api.task import Task
 from flobc.learning.user_code.plugins import pin_function
 from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain, build_genesis, derive_identities, find_agreements
+from flobc.preparation.member_names import name_members
 from flobc.preparation.resolve import fit_to_model, resolve
 from flobc.protocol.parameter_fields import PPM
 from flobc.research.attacks.registry import parse_validator_attack, read_attacks
@@ -233,7 +234,10 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
     added = list_joiners(simulation.scenario, settings, "validator")
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
     assign_all_nodes(task)
-    genesis, initial = build_genesis(settings, task, members, first, find_agreements(settings, task, trainers, shards))
+    names = name_members(trainers, validators, shards)
+    agreements = find_agreements(settings, task, trainers, shards)
+    genesis, initial = build_genesis(settings, task, members, first, agreements, names)
     if genesis.params.privacy.noise:
         genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
-    return PreparedChain(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
+    fitted = fit_to_model(settings, task, genesis.model)
+    return PreparedChain(task, fitted, genesis, initial, trainers, validators, names)

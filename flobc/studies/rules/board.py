@@ -13,7 +13,6 @@ from typing import Any, Literal
 
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError, UsageError
 from flobc.protocol.encoding import decode
-from flobc.protocol.versions import is_current
 from flobc.studies.rules.reports import (
     STRANGER,
     IgnoredReport,
@@ -38,7 +37,6 @@ from flobc.study_proof.records import (
     Stop,
     decode_body,
     find_other_version,
-    get_layout,
     verify_record,
 )
 
@@ -123,19 +121,9 @@ class Board:
     last_problem: str | None = None
 
     def find_study(self, name: str) -> BoardStudy | None:
-        """Return the study with this name, or None. Only a cancelled study's name can be used again.
-
-        Studies of earlier protocol versions can share a name, because the board no longer knows which of them were
-        invalid (STUDY-16). The real one then has the most consents.
-        """
-
-        def rank(study: BoardStudy) -> tuple[int, ...]:
-            if study.cancellation is not None:
-                return (False,)
-            return True, is_current(study.proposed.proposal.genesis.version), len(study.consents)
-
+        """Return the study with this name, or None. Only a cancelled study's name can be used again."""
         named = [study for study in self.studies.values() if study.proposed.proposal.name == name]
-        return max(reversed(named), key=rank, default=None)
+        return max(reversed(named), key=lambda study: study.cancellation is None, default=None)
 
     def list_unanswerable(self) -> dict[bytes, OtherVersion]:
         """Return the unreadable studies that a steward should see: each proposer's newest that it has not stopped."""
@@ -237,7 +225,7 @@ def build_start(study: BoardStudy) -> Start | Stop:
 
 def _apply_body(board: Board, record: BoardRecord) -> Board:
     if other := find_other_version(record):
-        validate_names(other.name)
+        validate_names(other.name, other.dataset, *other.sites)
         require(board.federation.newest.find_card(record.site), "the proposer is no member")
         return replace(board, other_versions={**board.other_versions, record.digest: other})
     if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
@@ -247,14 +235,20 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
     cls, apply = _KINDS[record.kind]
     if cls in (Status, Stop):
         require(len(record.body) <= MAX_REASON_BYTES, "the reason is too long")
-    return apply(board, record, decode(get_layout(cls, record), record.body))
+    return apply(board, record, decode(cls, record.body))
 
 
 def _note_answer(board: Board, record: BoardRecord) -> Board:
-    """Note the end of a study that this release cannot read, and consents, which may have cost privacy (STUDY-10)."""
+    """Note how far a study went that this release cannot read, because it may have cost privacy (STUDY-16)."""
     other = board.other_versions[record.study]
     if record.kind == Consent.__name__:
         other = replace(other, consented=tuple(sorted({*other.consented, record.site})))
+    elif record.kind == Status.__name__:
+        other = replace(other, with_status=tuple(sorted({*other.with_status, record.site})))
+    elif record.kind == Report.__name__ and record.site in other.consented:  # it frees the proposer's quota
+        other = replace(other, reported=tuple(sorted({*other.reported, record.site})))
+    elif record.kind == Start.__name__ and record.site == other.proposer:
+        other = replace(other, is_started=True)
     elif record.kind == Stop.__name__ and record.site == other.proposer:
         other = replace(other, is_stopped=True)
     if other == board.other_versions[record.study]:
@@ -290,9 +284,7 @@ def _set_study(board: Board, study: BoardStudy) -> Board:
 def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Board:
     proposed = read_proposal(board.federation, record)
     require(proposed.version == board.federation.newest, "the proposal is for an earlier version of the federation")
-    # Otherwise a proposal that its own release refused would now displace a study that has cost privacy.
-    if is_current(proposal.genesis.version):
-        _validate_room(board, proposed)
+    _validate_room(board, proposed)
     if proposal.start is not None and proposal.start.study:
         _validate_origin(proposal, board.find_study(proposal.start.study))
     return _set_study(board, BoardStudy(proposed))
@@ -300,13 +292,13 @@ def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Bo
 
 def _validate_room(board: Board, proposed: ProposedStudy) -> None:
     """Check that a proposal's name is free, and that its proposer may open another one."""
-    other = board.find_study(proposed.proposal.name)
-    require(other is None or other.cancellation, f"there is already a study {proposed.proposal.name}")
+    name = proposed.proposal.name
+    other = board.find_study(name)
+    # Sites keep a study's results under its name, also those of an old protocol version.
+    is_old_name = any(old.is_old and old.is_started and old.name == name for old in board.other_versions.values())
+    require((other is None or other.cancellation) and not is_old_name, f"there is already a study {name}")
     waiting = sum(
-        study.is_open
-        and study.proposed.record.site == proposed.record.site
-        and is_current(study.proposed.proposal.genesis.version)
-        for study in board.studies.values()
+        study.is_open and study.proposed.record.site == proposed.record.site for study in board.studies.values()
     )
     require(waiting < MAX_OPEN_PROPOSALS, f"{proposed.proposer} already has {waiting} open proposals")
 

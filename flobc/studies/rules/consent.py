@@ -25,7 +25,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.update_protection import get_protection
-from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_readable, is_unknown
+from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_unknown
 from flobc.studies.rules.board import MAX_REASON_BYTES, QUOTA_BYTES, Board, BoardStudy, count_charge
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort
@@ -39,7 +39,7 @@ from flobc.study_proof.proposals import ProposedStudy
 from flobc.study_proof.records import (
     BoardRecord,
     Consent,
-    Proposal,
+    OtherVersion,
     Report,
     Status,
     decode_body,
@@ -132,8 +132,8 @@ class Participation:
 
     @property
     def has_readable_proof(self) -> bool:
-        """Whether the study has started here, in a protocol version whose layouts this release has."""
-        return self.proof is not None and is_readable(self.protocol)
+        """Whether the study has started here, in this release's protocol version."""
+        return self.proof is not None and is_current(self.protocol)
 
 
 @dataclass(frozen=True)
@@ -224,8 +224,6 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
     """Return why not even a steward can approve the study, or None. The site publishes this reason."""
     name = study.proposal.dataset
     dataset = site.policy.datasets.get(name)
-    if not is_current(study.proposal.genesis.version):
-        return _describe_old(study.proposal.genesis.version)
     if dataset is None:
         return f"the site has no data set {name}"
     if study.proposal.files and not site.runs_code:
@@ -273,19 +271,10 @@ def find_conflicts(site: Site, state: SiteState, board: Board, study: ProposedSt
             proposal = other.proposed.proposal
             theirs = replace(build_sum_terms(proposal), trainers=other.started.trainers)
             found[key] = describe_conflict(terms, theirs, proposal.name)
+    for key, old in board.other_versions.items() if terms.is_masked else ():
+        if key not in found and old.is_started and set(old.sites) & set(terms.trainers):
+            found[key] = describe_conflict(terms, SumTerms(), old.name)
     return {key: clause for key, clause in found.items() if clause}
-
-
-def _complete_account(state: SiteState, board: Board) -> SiteState:
-    """Return the state with the terms of the sums that an earlier release has not stored."""
-    for item in list_trainings(state):
-        if item.sums.trainers:
-            continue
-        if item.proof is not None and item.has_readable_proof:
-            state = _set(state, replace(item, sums=build_sum_terms(decode_body(Proposal, item.proof.proposal))))
-        elif listed := board.studies.get(item.study):
-            state = _set(state, replace(item, sums=build_sum_terms(listed.proposed.proposal)))
-    return state
 
 
 def _drop_outdated_approval(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> SiteState:
@@ -298,7 +287,8 @@ def _drop_outdated_approval(site: Site, state: SiteState, board: Board, study: P
 
 def has_forgotten(state: SiteState, board: Board) -> bool:
     """Return whether the board has a consent of this site that its state lacks, even under a former key."""
-    return any(_list_forgotten(state, board)) or find_unknown_consent(state, board) is not None
+    is_known = not any(_list_forgotten(state, board)) and not _find_old_forgotten(state, board)
+    return not is_known or find_unknown_consent(state, board) is not None
 
 
 def find_unknown_consent(state: SiteState, board: Board) -> str | None:
@@ -316,6 +306,11 @@ def find_obstacle(site: Site, state: SiteState, board: Board, *, needs_slot: boo
     """Return why the site cannot consent at present, or None."""
     if problem := find_unknown_consent(state, board):
         return problem
+    for old in _find_old_forgotten(state, board).values():
+        return (
+            f"the site's account lacks its consent to {old.name}, so a steward must restore the account. Do so with "
+            f"that study's release, or {old.dataset} counts as used without noise, because {old}"
+        )
     if has_forgotten(state, board):
         return "the board has consents of this site that its account lacks, so a steward must restore the account"
     if needs_slot and len(_list_slots(state.participations)) >= site.policy.slots:
@@ -337,9 +332,8 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     known = state.federation.versions
     if board.federation.versions[: len(known)] == known:
         state = replace(state, federation=board.federation)
-    state = _complete_account(state, board)
     for item in state.participations:
-        if item.proof is None and item.end is None and _has_used(state, board.studies.get(item.study)):
+        if item.proof is None and item.end is None and _has_used(state, board, item.study):
             state = _end_forgotten(state, item)
         elif item.end is None and not is_current(item.protocol):
             state = _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
@@ -635,14 +629,25 @@ def restore_account(policy: SitePolicy, state: SiteState, board: Board) -> SiteS
         if consent.validator and (dataset is None or dataset.validation in (None, dataset.path)):
             item = replace(item, is_scored_on=True)
         state = _end_forgotten(state, item)
+
+    for study_id, old in _find_old_forgotten(state, board).items():
+        # Its terms cannot be read, so the site assumes the worst: a training without noise (STUDY-16).
+        unread = Consent(study_id, trainer=bytes(32), validator=None, slot=0)
+        item = Participation(
+            study_id, old.name, old.dataset, noise=0, updates=1, expires_s=0, consent=unread, protocol=old.version
+        )
+        state = _end_forgotten(state, item)
     return state
 
 
-def _has_used(state: SiteState, study: BoardStudy | None) -> bool:
+def _has_used(state: SiteState, board: Board, study_id: bytes) -> bool:
     """Return whether the site has published a status in a study that started with it.
 
     It stores its state first. So if the consent is still unused there, the state comes from a backup.
     """
+    if (other := board.other_versions.get(study_id)) is not None:
+        return other.is_started and state.key in other.with_status
+    study = board.studies.get(study_id)
     if study is None or study.started is None:
         return False
     name = _get_name(state, study.proposed)
@@ -774,7 +779,7 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
     card = study.version.get_card(state.key)
     if _only_measures_model(study, card.name) and has_measured_enough(state, name):
         return []
-    if not is_current(study.proposal.genesis.version) or has_used_quota(state, study, now_s):
+    if has_used_quota(state, study, now_s):
         return []
     approval = (name, _name_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
@@ -847,6 +852,18 @@ def _list_forgotten(state: SiteState, board: Board) -> Iterator[tuple[ProposedSt
         for name, record in study.consents.items():
             if name in names and study.proposed.id not in known:
                 yield study.proposed, name, decode_body(Consent, record)
+
+
+def _find_old_forgotten(state: SiteState, board: Board) -> dict[bytes, OtherVersion]:
+    """Return by id the studies of old protocol versions with a consent under the site's name that its state lacks."""
+    known = {item.study for item in state.participations if item.consent is not None}
+    names = _list_own_names(state, board)
+    keys = {card.key for version in board.federation.versions for card in version.cards if card.name in names}
+    return {
+        study: other
+        for study, other in board.other_versions.items()
+        if other.is_old and study not in known and not keys.isdisjoint(other.consented)
+    }
 
 
 def _set(state: SiteState, item: Participation) -> SiteState:

@@ -12,7 +12,6 @@ from flobc.analysis.site_table import SiteTable, read_site_table
 from flobc.chain.block_checks import require_blocks
 from flobc.chain.early_end import has_ended_early
 from flobc.chain.inventory import Inventory
-from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.verification import build_chain_inventory, require_chain_id, verify_chain
 from flobc.errors import DataError, IncompleteError
@@ -20,7 +19,6 @@ from flobc.model_export.folder import CHAIN
 from flobc.model_export.proof import verify_model
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.versions import is_current
 from flobc.studies.site.directory import MODEL
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.proof import StartedStudy
@@ -42,14 +40,9 @@ class VerifiedResult:
     files: Inventory = field(default_factory=Inventory)
 
 
-def open_result_chain(path: Path) -> closing[ChainReader]:
-    """Open the chain that a study of this or an earlier release has delivered. **Raises** DataError."""
-    return closing(ExportReader(path, reads_earlier=True))
-
-
 def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
     """Return the table of sites for the chain in a verified folder. **Raises** FlobcError."""
-    with open_result_chain(folder / CHAIN) as reader:
+    with closing(ExportReader(folder / CHAIN)) as reader:
         return read_site_table(reader, build_annotations(study).sites, reader.height)
 
 
@@ -64,12 +57,10 @@ def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
     except IncompleteError as error:  # all else holds, but a library has converted the tensors
         incomplete = error
         height = error.height
-    with open_result_chain(folder / CHAIN) as reader:
+    with closing(ExportReader(folder / CHAIN)) as reader:
         require_chain_id(reader.genesis, chain)
-        is_replayed = False
-        if is_current(study.genesis.version):
-            is_replayed = verify_chain(reader, full=False).complete
-            require_consented(study, reader)
+        is_replayed = verify_chain(reader, full=False).complete
+        require_consented(study, reader)
         rounds = study.proposed.proposal.rounds
         if reader.height < rounds and has_ended_early(study.genesis, reader.records(), reader.height):
             rounds = reader.height

@@ -25,12 +25,12 @@ from typing import TypeVar
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_private_file
 from flobc.adapters.filesystem.site_requests import PUBLIC, REQUESTS
-from flobc.errors import DataError, UsageError
+from flobc.errors import DataError, OldVersionError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.ports.sites import QUEUES
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.protocol.versions import is_unknown, require_current
-from flobc.studies.rules.consent import SiteState
+from flobc.studies.rules.consent import SiteState, list_trainings
 from flobc.studies.rules.policy import SitePolicy, parse_policy
 from flobc.study_proof.documents import decode_document, encode_document, explaining, validate_names
 from flobc.study_proof.federation import Card, FederationFile, build_card, create_certificate, create_tls_key
@@ -95,12 +95,17 @@ class SiteDirectory:
     def read_state(self) -> SiteState | None:
         """Return the state that this or an earlier release has stored, or None for a new site.
 
-        **Raises** UnknownVersionError if only a later release can continue it, and DataError if it is damaged.
+        **Raises** VersionError if only another release can continue it, and DataError if it is damaged.
         """
         if not self._state.exists():
             return None
         with explaining("The site cannot start", "restore the file from a backup (`flobc docs sites`)"):
             state = decode_document(SiteState, self._read(self._state), str(self._state))
+        if any(not item.sums.trainers for item in list_trainings(state) if item.proof is not None):
+            raise OldVersionError(
+                f"Nothing was changed, because {self._state} is from FLoBC 1.0.0 and lacks the account of masked sums. "
+                "Start the site once with FLoBC 2.0.0, which completes it (`flobc docs upgrades`)."
+            )
         for item in state.participations:
             if is_unknown(item.protocol):
                 require_current(item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}")

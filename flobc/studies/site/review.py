@@ -31,7 +31,6 @@ from flobc.protocol.genesis import has_scores
 from flobc.protocol.params import PICO, ChainParams
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.update_protection import ENCRYPTED, MASKED, get_protection
-from flobc.protocol.versions import describe_protocol, is_current
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.consent import MAX_MEASURED_MODELS, compute_trainer_budget
 from flobc.studies.rules.masked_sums import list_variations
@@ -127,8 +126,6 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     yield "purpose", proposal.purpose
     yield "digest", compute_review_digest([view]).hex()
     yield "stage", view.describe_stage() + (view.reason and f", because {view.reason}")
-    if not is_current(view.protocol):
-        yield "version", f"the old protocol version {view.protocol}; this release shows the study, but cannot run it"
     if view.stage == "proposed":
         deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
@@ -137,9 +134,6 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     if offline := review.overview.describe_offline(view):
         yield "offline", offline
     yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
-    if _needs_its_release(proposal):
-        yield "settings", f"not shown, because they use {describe_protocol(view.protocol)}"
-        return
     yield from show_design(proposal)
     if proposal.rounds:
         yield from show_weights(review.study)
@@ -306,23 +300,11 @@ def list_sources(proposal: Proposal) -> dict[str, str]:
     return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
 
 
-def _needs_its_release(proposal: Proposal) -> bool:
-    """An earlier protocol version may have had wider ranges, and only its release can interpret such values."""
-    if is_current(proposal.genesis.version):  # a steward can approve it, and so must see all of it
-        return False
-    try:
-        _list_training(proposal)  # this validates the params too
-    except UsageError:
-        return True
-    return False
-
-
 def _list_training(proposal: Proposal) -> dict[str, str]:
     return describe_training(proposal.genesis.params, decode_train_settings(proposal.genesis.training))
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:
-    has_rules = proposal.rounds and not _needs_its_release(proposal)
     return {
         "task": proposal.genesis.task,
         "dataset": proposal.dataset,
@@ -332,7 +314,7 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "sizes": _join(proposal.sizes) or "none",
         "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
         "held_out": ", ".join(proposal.held_out) or "none",
-        **(_list_training(proposal) | describe_params(proposal.genesis.params) if has_rules else {}),
+        **(_list_training(proposal) | describe_params(proposal.genesis.params) if proposal.rounds else {}),
     }
 
 

@@ -107,8 +107,6 @@ def _read_manifest(folder: Path) -> tuple[int, str | None]:
 def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportReport:
     """Verify the folder of a study or a series. Without an id, its own federation is trusted.
 
-    The folder may be of any earlier release (CHAIN-40).
-
     **Raises** VerificationError that names what is wrong, and VersionError if this release cannot read the folder.
     """
     try:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from flobc.analysis.delivered_model import choose_height
+from flobc.chain.readers.export import ExportReader
 from flobc.errors import DataError
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.protocol.genesis import get_chain_id
@@ -23,7 +25,6 @@ from flobc.studies.results.methods import (
 from flobc.studies.results.results import Results, SiteResult
 from flobc.studies.rules.recomputing import describe_recomputed
 from flobc.studies.rules.reports import IgnoredReport, Outcome, find_reported_model
-from flobc.studies.site.delivered_files import open_result_chain
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import require
 from flobc.study_proof.record_files import (
@@ -68,7 +69,7 @@ def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
         model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
         settings = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
         return Delivery(_ignore_others(outcome, model), model, settings, settings)
-    with open_result_chain(chain) as reader:
+    with closing(ExportReader(chain)) as reader:
         height = choose_height(reader)
         model = reader.require_block(height).header.model if height else study.genesis.initial_model
         settings = tuple(describe_last_settings(reader))

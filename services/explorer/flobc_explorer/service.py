@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
-from flobc.chain.offchain_metadata import load_names, load_sites_file
+from flobc.chain.offchain_metadata import load_sites_file
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
@@ -22,15 +22,12 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     files = settings.get_web_files()
     chain = load_chain(settings)
     reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
-    names = {} if settings.names is None else load_names(settings.names)
     sites = () if settings.sites is None else load_sites_file(settings.sites)
-    names |= {site.trainer: site.name for site in sites}
-    # The names of a study are proved, so no file replaces them.
     annotations = replace(
         chain.annotations,
-        names={**names, **chain.annotations.names},
         sites=chain.annotations.sites or sites,
         rounds=chain.limit_rounds(settings.rounds) or None,
+        experiment=settings.experiment,
     )
     server = WebServer(Explorer(reader, True, settings.data, loop.metrics, annotations), files)
     try:

@@ -87,7 +87,8 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
     loop.metrics.set("flobc_ready", 0)
     indices = settings.list_indices()
     identities = [chain.load_key("trainer", settings.get_key_path(index)) for index in indices]
-    joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
+    names = name_trainers(chain, settings, identities)
+    joins = [find_join(genesis, identity, names[identity.public_key], settings.invitation) for identity in identities]
     task, shards = load_task(genesis, settings, len(indices))
     keep_freed_models(4 * genesis.model.size)
     warm_up_trainer(genesis)  # before it joins, because rounds wait for it from then on
@@ -119,8 +120,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         if has_capability(task, ProcessTask):
             host.on_last_model.append(partial(finish_task, task, engine))
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
-        own = name_trainers(chain, identities, indices)
-        host.review = ShareReview(own, ledger.list_notices, loop.scheduler, loop.metrics)
+        host.review = ShareReview(names, ledger.list_notices, loop.scheduler, loop.metrics)
         models.on_fetch = host.on_fetch
         learning = build_learning(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
@@ -160,10 +160,13 @@ def finish_task(task: ProcessTask, engine: LearningEngine, digest: bytes) -> Non
         task.finish(engine.get_model(digest))
 
 
-def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> dict[bytes, str]:
-    """Return the names of this process's trainers."""
-    keys = (identity.public_key for identity in identities)
-    return {key: chain.name_node("trainer", key, index) for key, index in zip(keys, indices, strict=True)}
+def name_trainers(chain: ServiceChain, settings: TrainerSettings, identities: Sequence[Identity]) -> dict[bytes, str]:
+    """Return the names of this process's trainers by public key. **Raises** UsageError if FLOBC_NAME is invalid."""
+    names = {}
+    for identity, index in zip(identities, settings.list_indices(), strict=True):
+        asked = settings.name_node("trainer", index, settings.trainers_per_process)
+        names[identity.public_key] = chain.name_node(identity.public_key, asked)
+    return names
 
 
 def list_followed(chain: ServiceChain, identities: Sequence[Identity], joins: Sequence[Join | None]) -> list[bytes]:
@@ -306,7 +309,7 @@ class TrainerHost:
         note_height(self.loop.metrics, state.height)
         describe_rounds(self.loop.metrics, state)
         if self.review is not None:
-            self.review.on_block(state.height)
+            self.review.on_block(state.height, state.core.names)
         for service in self._services:
             service.on_block(state)
 
@@ -398,7 +401,7 @@ class TrainerService:
         self._node.on_abandoned = partial(self._count_late, "abandoned")
         self._node.on_trained = partial(host.trained.append, self)
         self._participation = Participation(
-            host.chain.name_node("trainer", self.key, member.index),
+            self._follower.state.get_name(self.key) if member.join is None else member.join.name,
             self.key,
             host.health_issues,
             self._loop.scheduler,

@@ -103,7 +103,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFacto
     scorer = ScoringProcesses(settings, genesis, loop.metrics, pools)
     loop.on_stop.append(scorer.close)
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
-    name = chain.name_node("validator", identity.public_key, settings.index)
+    name = chain.name_node(identity.public_key, settings.name_node("validator", settings.index))
     scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, name)
     access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
     server = _build_server(settings, genesis, (payloads, models), snapshots, access, loop)

@@ -20,14 +20,16 @@ from flobc.cli.run_options import (
 from flobc.cli.shared_options import DIR, KEY
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.run_parameters import ResolvedSettings
-from flobc.config.value_types import digest, expand_path
+from flobc.config.value_types import ValueType, digest, expand_path
 from flobc.errors import UsageError
 from flobc.learning.task_api.task import Task
 from flobc.ops.local.system import create_system
+from flobc.preparation.member_names import GivenNames, validate_given_names
 from flobc.preparation.resolve import resolve, set_members
 from flobc.protocol.genesis import get_chain_id
 
 _MAX_KEY_BYTES = 4_096
+_NAMES = ValueType("LIST", "names with commas between them", lambda given: given.split(","), ",".join)
 COMMON_OPTIONS = (
     "--dir",
     "--task",
@@ -49,12 +51,23 @@ COMMON_OPTIONS = (
 )
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root", required=True)
 @option("--operator", KEY, "public key of the operator, who signs invitations")
+@option("--trainer-names", _NAMES, "the trainers' names, in the order of their numbers (default: trainer-N)")
+@option("--validator-names", _NAMES, "the validators' names, in the order of their numbers (default: validator-N)")
 @option(
     "--rounds", PARAMETERS["rounds"].kind, "number of rounds that the chain trains; --dp-epsilon must last for them"
 )
 @parameter_options(SERVICE_PARAMETERS)
 @own_data_options
-def genesis(root: Path, operator: str | None, rounds: int | None, given: Given, own: OwnData, console: Console) -> None:
+def genesis(
+    root: Path,
+    operator: str | None,
+    trainer_names: list[str] | None,
+    validator_names: list[str] | None,
+    rounds: int | None,
+    given: Given,
+    own: OwnData,
+    console: Console,
+) -> None:
     """Write a new chain's genesis, first model and keys, without starting the chain."""
     given = add_own_data(given, own)
     if rounds is not None:
@@ -68,12 +81,16 @@ def genesis(root: Path, operator: str | None, rounds: int | None, given: Given, 
     settings, task = resolve(given, purpose="system")
     if operator is not None:
         settings = set_members(settings, operator=read_public_key("--operator", operator))
-    _write_chain(settings, task, root, console)
+
+    names = GivenNames(trainer_names or (), validator_names or ())
+    validate_given_names("--trainer-names", names.trainers, settings.trainers)
+    validate_given_names("--validator-names", names.validators, settings.validators)
+    _write_chain(settings, task, root, names, console)
 
 
-def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Console) -> None:
+def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: GivenNames, console: Console) -> None:
     """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
-    create_system(root, settings, task, 0)
+    create_system(root, settings, task, 0, names)
     made = load_genesis(root)
     chain = get_chain_id(made).hex()
     influence = describe_influence(made.params, made.trainers)

@@ -136,7 +136,7 @@ def forget(
     console.say("Waiting for a block that contains the request ...")
     state = chain.send(requests, is_asked, timeout_s)
     effective = min(get_forgotten_before(state, key.public_key) for key in members)
-    names = ", ".join(short_id(key.public_key) for key in members)
+    names = ", ".join(state.get_name(key.public_key) for key in members)
     shown = f"The validators will forget updates from bases below {before} as soon as no block can use them."
     if effective < before:
         shown = (

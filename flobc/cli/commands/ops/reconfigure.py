@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -16,6 +17,7 @@ from flobc.chain.reconfiguration import (
     describe_plan,
     describe_progress,
     load_plan_file,
+    name_planned,
     save_plan_file,
     send_approvals,
     wait_for_plan,
@@ -27,7 +29,7 @@ from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
 from flobc.cli.running_chain import RunningChain, load_members, member_options, request_options
 from flobc.cli.shared_options import PATH, match_sizes, task_option
 from flobc.config.parameters import PARAMETERS, Given
-from flobc.config.value_types import NO_TRAINERS, digest, names, path
+from flobc.config.value_types import NO_TRAINERS, ValueType, digest, names, path
 from flobc.errors import DataError, UsageError
 from flobc.learning.task_api.train_settings import (
     TrainSettings,
@@ -43,6 +45,21 @@ from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import compute_digest
 from flobc.text.formatting import show_count
+
+
+class AddedNode(NamedTuple):
+    """A node that a plan adds. Its name may be empty if it was a member before."""
+
+    name: str
+    key: bytes
+
+
+def _parse_added_node(given: str) -> AddedNode:
+    name, _, key = given.rpartition("=")
+    return AddedNode(name, digest().parse(key))
+
+
+_ADDED_NODE = ValueType("NAME=KEY", "a name, an equals sign and a key of 64 hex digits", _parse_added_node)
 
 
 @click.group(cls=Group)
@@ -62,13 +79,13 @@ def reconfigure() -> None:
         "--known-to-differ",
         "--learning-rate",
     ),
-    example="ops reconfigure propose chain --add-validator KEY --out plan",
+    example="ops reconfigure propose chain --add-validator NAME=KEY --out plan",
 )
 @chain_argument
 @option("--out", PATH, "file to write the plan to", required=True)
-@option("--add-validator", digest("KEY"), "a validator to add; repeatable", multiple=True)
+@option("--add-validator", _ADDED_NODE, "a validator to add, with its name; repeatable", multiple=True)
 @option("--remove-validator", digest("KEY"), "a validator to remove; repeatable", multiple=True)
-@option("--add-trainer", digest("KEY"), "a trainer to add; repeatable", multiple=True)
+@option("--add-trainer", _ADDED_NODE, "a trainer to add, with its name; repeatable", multiple=True)
 @option("--remove-trainer", digest("KEY"), "a trainer to remove; repeatable", multiple=True)
 @option("--trainer", digest("KEY"), "a trainer whose size --sizes gives; repeatable", multiple=True)
 @option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples to agree on, one for each --trainer; 0: only claimed")
@@ -78,9 +95,9 @@ def reconfigure() -> None:
 def propose(
     location: ChainLocation,
     out: Path,
-    add_validator: tuple[bytes, ...],
+    add_validator: tuple[AddedNode, ...],
     remove_validator: tuple[bytes, ...],
-    add_trainer: tuple[bytes, ...],
+    add_trainer: tuple[AddedNode, ...],
     remove_trainer: tuple[bytes, ...],
     trainer: tuple[bytes, ...],
     sizes: str | None,
@@ -102,7 +119,16 @@ def propose(
     steered = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
     params = change_params(state.params, {name: value for name, value in given.items() if name not in steered})
     training = choose_training(state, steered, location.path, named, console) if steered else None
-    changes = Changes(add_validator, remove_validator, add_trainer, remove_trainer, by_trainer, training, differing)
+    changes = Changes(
+        add_validators=[node.key for node in add_validator],
+        remove_validators=remove_validator,
+        add_trainers=[node.key for node in add_trainer],
+        remove_trainers=remove_trainer,
+        sizes=by_trainer,
+        training=training,
+        known_to_differ=differing,
+        names={node.key: node.name for node in (*add_validator, *add_trainer) if node.name},
+    )
     plan = build_plan(state, changes, params)
     save_plan_file(out, plan)
     hint = (
@@ -205,18 +231,34 @@ def status(location: ChainLocation, console: Console) -> None:
     changes = [item.header.height for item in state.reconfigurations]
     data = {"height": state.height, "reconfigurations": changes, "approvals": approvals, "scheduled_plan": progress}
     training = list_train_settings(decode_train_settings(state.configuration.training))
+    named = {key.hex(): state.get_name(key) for key in state.validators}
     shown = [
         ("height", state.height),
         ("reconfigured by", f"block {', '.join(map(str, changes))}" if changes else "no block"),
-        *((f"validator {key}", f"approves plan {plan[:12]}" if plan else "no plan") for key, plan in approvals.items()),
+        *((named[key], f"key {key}, {_describe_approval(plan)}") for key, plan in approvals.items()),
         ("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)),
         ("scheduled plan", progress or "none"),
     ]
-    console.answer({**data, "training": training}, shown)
+    console.answer({**data, "names": named, "training": training}, shown)
+
+
+def _describe_approval(plan: str | None) -> str:
+    return f"approves plan {plan[:12]}" if plan else "no plan"
 
 
 def print_plan(console: Console, state: ChainState, plan: Plan, more: dict[str, object], hint: str = "") -> None:
     """Print what a plan changes, followed by ``more``: as JSON, or one line per field."""
     data = {"plan": compute_digest(plan).hex(), **describe_plan(state, plan), **more}
-    shown = ((name, ", ".join(value) if isinstance(value, list) else value) for name, value in data.items())
-    console.answer(data, [(name.replace("_", " "), value) for name, value in shown if value != ""], hint=hint)
+    node_names = {key.hex(): name for key, name in name_planned(state, plan).items()}
+
+    def name_node(text: str) -> str:
+        """Put a node's name before a text that begins with its key."""
+        name = node_names.get(text.partition(":")[0])
+        return text if name is None else f"{name}={text}"
+
+    shown = [
+        (field.replace("_", " "), ", ".join(map(name_node, value)) if isinstance(value, list) else value)
+        for field, value in data.items()
+        if field != "names" and value not in ("", [])
+    ]
+    console.answer(data, shown, hint=hint)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import wraps
-from typing import Any, TypeVar
 
 from torch import nn
 
@@ -17,23 +15,8 @@ from flobc.text.warning_once import warn_once
 
 TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
 """A training loop. It changes the weights of the module that it gets."""
-_TaskClass = TypeVar("_TaskClass", bound=type[Any])
 _BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
 _AS_SCRIPT = "add flobc.federate(trainer) to your script before it trains, and use flobc run script:FILE"
-
-
-def refusing_loop_options(task: _TaskClass) -> _TaskClass:
-    """Class decorator: answer the arguments with which a task of 1.0.0 ran a library's loop with what to write now."""
-    initialize = task.__init__
-
-    @wraps(initialize)
-    def check(*arguments: Any, **options: Any) -> None:
-        for name in sorted(options.keys() & {"fit_options", "build_trainer"}):
-            raise UsageError(f"A task no longer takes {name}; {_AS_SCRIPT} (for Keras, see `flobc docs scripts`).")
-        initialize(*arguments, **options)
-
-    task.__init__ = check
-    return task
 
 
 def validate_loop(module: nn.Module, train_model: TrainModel | None) -> None:

@@ -9,7 +9,6 @@ from fnmatch import fnmatchcase
 import numpy as np
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.frameworks.pytorch.custom_loop import refusing_loop_options
 from flobc.learning.frameworks.pytorch.task import TorchTask
 from flobc.learning.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
@@ -17,7 +16,6 @@ _FITTING_SEED = 0xF17
 """Seed of the division and the training before an evaluation. It is constant, so that scores are comparable."""
 
 
-@refusing_loop_options
 @dataclass(eq=False)
 class PersonalizedTask(TorchTask):
     """A ``TorchTask`` in which each trainer keeps some layers for itself, as in FedBN or with a personal head.

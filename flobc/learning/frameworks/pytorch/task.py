@@ -34,7 +34,6 @@ from flobc.learning.frameworks.pytorch.batches import (
 from flobc.learning.frameworks.pytorch.constant_answer import ConstantComparison
 from flobc.learning.frameworks.pytorch.custom_loop import (
     TrainModel,
-    refusing_loop_options,
     run_loop,
     validate_loop,
 )
@@ -143,7 +142,6 @@ def _describe_examples(examples: Examples) -> str:
     )
 
 
-@refusing_loop_options
 @dataclass(eq=False)
 class TorchTask:
     """A task made of a function that builds a ``torch.nn.Module``, and a function that loads data.

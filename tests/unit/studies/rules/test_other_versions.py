@@ -3,11 +3,12 @@
 from dataclasses import replace
 from functools import reduce
 
-from flobc.protocol import versions
 from flobc.protocol.earlier_encodings import describe_layouts
+from flobc.protocol.releases import LAYOUTS
+
+from flobc.protocol import versions
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
-from flobc.protocol.releases import LAYOUTS
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS, Board, apply_record, build_board
 from flobc.studies.rules.consent import SiteState, compute_spent, find_unknown_consent, has_forgotten, restore_account

@@ -1,0 +1,28 @@
+"""Which names the state has given, and how a plan adds to them (CHAIN-51, CHAIN-52)."""
+
+from __future__ import annotations
+
+from flobc.protocol.configuration import Plan
+from flobc.protocol.consensus.state import CoreState
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.names import choose_name
+
+
+def get_names(genesis: Genesis, core: CoreState) -> dict[bytes, str]:
+    """Return the name of each node that is or was a member, by public key."""
+    return genesis.names | core.names
+
+
+def name_added_nodes(genesis: Genesis, core: CoreState, plan: Plan) -> dict[bytes, str]:
+    """Return the names that a plan would give now. A node that was a member before keeps its name (CHAIN-51).
+
+    Only names of the same role are in the way. So a trainer cannot take the name of a later validator by joining first.
+    """
+    names = get_names(genesis, core)
+    trainers = {*core.trainers, *core.removed, *plan.admitted}
+    added: dict[bytes, str] = {}
+    for key, asked in sorted(plan.names.items()):
+        if key not in names:
+            taken = (name for other, name in (names | added).items() if (other in trainers) == (key in trainers))
+            added[key] = choose_name(asked, taken, is_vouched=True)
+    return added
