@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch import nn
 
-from flobc import Examples, PersonalizedTask, Splits, TorchTask, TrainSettings, UsageError, run
+from flobc import Examples, Splits, TorchTask, TrainSettings, UsageError, run
 
 pytestmark = pytest.mark.slow
 
@@ -18,13 +18,6 @@ TABLE = Examples(ROWS, (ROWS[:, 0] > 0).astype(int))
 
 def load(_source):
     return Splits(TABLE, TABLE, TABLE)
-
-
-@pytest.mark.parametrize("kind", [TorchTask, PersonalizedTask])
-@pytest.mark.parametrize("option", ["fit_options", "build_trainer"])
-def test_invalid_option_of_a_librarys_loop(kind, option):
-    with pytest.raises(UsageError, match=rf"{option}; add flobc.federate\(trainer\)"):
-        kind("old", nn.Identity, load, **{option: {}})
 
 
 def test_invalid_keras_model_layer_or_loss(monkeypatch, tmp_path):

@@ -201,7 +201,7 @@ options["metric"], steps = flobc.ChainMetric("dice", True), 4
         (row["site"], row["examples"], row["dice"])
         for row in json.loads(capsys.readouterr().out.splitlines()[-1])["sites"]
     ]
-    assert rows == [("trainer 0", 32, pytest.approx(bias)), ("trainer 1", 48, pytest.approx(1 + bias))]
+    assert rows == [("trainer-0", 32, pytest.approx(bias)), ("trainer-1", 48, pytest.approx(1 + bias))]
     assert not list(Path().glob("flobc-script-*"))
 
 

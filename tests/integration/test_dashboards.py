@@ -122,7 +122,7 @@ def misbehave(system: WholeSystem, prometheus: Prometheus) -> None:
     until_s = time.monotonic() + PATIENCE_S
     genesis, who = load_genesis(system.root), system.load_identity(VICTIM)
     for fillings, counted in (
-        ((b"\xff",), f'flobc_trainer_updates_total{{outcome="rejected",trainer="{who.public_key.hex()[:8]}"}}'),
+        ((b"\xff",), f'flobc_trainer_updates_total{{outcome="rejected",trainer="{VICTIM}"}}'),
         ((b"\xff", b"\xfe"), 'flobc_evidence_total{role="trainer"}'),
     ):
         with system.paused(VICTIM), system.open_topics() as (_, updates):

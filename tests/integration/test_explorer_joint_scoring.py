@@ -84,7 +84,7 @@ def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult
     opening, honest = row["message"].partition(",")[0], result.prepared.trainers[0].public_key.hex()
     overview = httpx.get(address).text
     assert opening not in overview
-    assert re.search(rf'">Check [^.<]+ trainer \d[^.<]+\. <a href="/health#{row["cause"]}">', overview)
+    assert re.search(rf'">Check [^.<]+ trainer-\d[^.<]+\. <a href="/health#{row["cause"]}">', overview)
     assert overview.index('id="health"') < overview.index("Share of each round") < overview.index("notice warning")
     assert opening in httpx.get(f"{address}/health").text.partition(f'id="{row["cause"]}"')[2]
     assert opening in httpx.get(f"{address}/trainers/{row['keys'][0]}").text

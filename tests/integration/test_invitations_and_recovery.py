@@ -130,7 +130,7 @@ def test_trainers_join_until_the_invitation_is_used_up(system: WholeSystem, invi
     updates = KafkaTopic(find_kafka(system.plan.kafka, "join"), get_topic_names(genesis)[1])
     with system.moving(), updates, closing(LedgerClient(system.plan.ledgers)) as ledger:
         for number in range(MAX_JOINS):
-            join = build_join(genesis, create_key_file(system.root.parent / f"asks-{number}"), invited)
+            join = build_join(genesis, create_key_file(system.root.parent / f"asks-{number}"), "joiner", invited)
             if number < MAX_JOINS - 1:
                 wait_for_admission(genesis, ledger, updates, join, ADMISSION_S)
                 assert join.trainer in read_certified_state(genesis, ledger).core.trainers

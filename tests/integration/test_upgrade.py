@@ -5,7 +5,6 @@ import faulthandler
 import pytest
 
 from flobc.protocol.versions import PROTOCOL_VERSION
-from flobc.version import __version__
 from tests.releases import later_release
 from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites
 from tests.support.waiting import wait_until
@@ -84,7 +83,7 @@ def test_a_later_release_takes_over_one_site_after_another(tmp_path, kafka_addre
         state = (tmp_path / "north" / "state.json").read_bytes()
         refusal = sites.run(f"{later} site run north --federation trial.json --id {identifier}", code=5)
         assert "while it runs running, so nothing was changed" in refusal
-        assert f"needs FLoBC {__version__} " in refusal
+        assert f"needs FLoBC {later_release.RELEASED} " in refusal
         assert (tmp_path / "north" / "state.json").read_bytes() == state
         restart("north", "flobc")
         gates = [tmp_path / "data" / name / "patients" / ".gate" for name in SITES]
@@ -102,7 +101,7 @@ def test_a_later_release_takes_over_one_site_after_another(tmp_path, kafka_addre
                 sites.run(f"{later} study decline left --reason Upgrade --dir {name}")
             restart(name, later)
             if name == "north":
-                sites.run(f"{later} study propose next {PRIVATE} --start-from private")
+                sites.run(f"{later} study propose next {PRIVATE}")
                 wait_until(lambda: sites.read("west").other_versions, "The proposal at an older site")
                 wait_until(lambda: sites.read("north").members["west"].protocol == PROTOCOL_VERSION, "A heartbeat")
                 wait_until(lambda: sites.read("west").members["north"].protocol == PROTOCOL_VERSION + 1, "A heartbeat")
@@ -119,10 +118,10 @@ def test_a_later_release_takes_over_one_site_after_another(tmp_path, kafka_addre
         sites.run(f"{later} study export next --out next --wait --dir west")
         assert sites.read("west").datasets["genomes"].spent == pytest.approx(4.46, abs=0.02)
         stages = {view.name: view.stage for view in sites.read("west").studies}
-        assert stages == {"private": "finished", "running": "finished", "left": "failed", "next": "finished"}
-        sites.run(f"{later} study export running --out again --dir south")
-        for folder in ("private", "private/model", "running", "running/model", "again", "next"):
-            assert sites.ask(f"{later} verify {folder} --federation {identifier}")["verified"]
+        assert stages == {"next": "finished"}
+        assert sites.ask(f"{later} verify next --federation {identifier}")["verified"]
+        for folder in ("private", "private/model", "running"):
+            assert f"needs FLoBC {later_release.RELEASED} " in sites.run(f"{later} verify {folder}", code=5)
         sites.run(f"{later} verify --full running/chain.flobc.zip", code=5)
         sites.run("flobc verify next/model", code=6)
 

@@ -23,12 +23,11 @@ from flobc.studies.site.study_results import build_results, read_delivery
 from tests.releases.checks import flobc
 from tests.releases.files import make_files
 from tests.releases.sites import read_facts
-from tests.vectors.make_studies import unpacked_release
 
 pytestmark = pytest.mark.slow
 
 FORGERIES = 1020
-KINDS = ("model", "study", "export", "archive", "run", "old study")
+KINDS = ("model", "study", "export", "archive", "run")
 NAMES = ("notes.txt", ".hidden", "._genesis", "model.sig", "ignored.json", "config.json", "initial/x", "studies/x/y")
 
 
@@ -69,9 +68,6 @@ def genuine(tmp_path_factory):
     make_files(root / "release")
     (root / "release" / "results").rename(root / "study")
     federation = ["--federation", read_facts(root / "release")["federation"]]
-    with unpacked_release() as release:
-        shutil.copytree(release / "results", root / "old study")
-        old = ["--federation", read_facts(release)["federation"]]
     flobc("model", "export", root / "study", "--out", root / "model")
     flobc("chain", "archive", root / "study", "--out", root / "archive")
     flobc(
@@ -80,7 +76,7 @@ def genuine(tmp_path_factory):
     (root / "export").mkdir()
     flobc("chain", "export", root / "run", "--readable", "--out", root / "export" / "chain.zip")
     chain = ["--full", "--chain-id", json.loads(flobc("verify", root / "run", "--json", "--quiet"))["chain"]]
-    options = {"run": chain, "export": chain, "old study": old}
+    options = {"run": chain, "export": chain}
     return {kind: (read_tree(root / kind), options.get(kind, federation)) for kind in KINDS}
 
 

@@ -1,4 +1,4 @@
-"""What every release must find in the files of itself and of each earlier one (CHAIN-40, STUDY-16)."""
+"""What every release must find in the files of its own protocol version, and of earlier ones (CHAIN-40, STUDY-16)."""
 
 import io
 import json
@@ -8,16 +8,15 @@ import zipfile
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 
 import pytest
-from flobc.protocol.earlier_encodings import describe_layouts
-from flobc.protocol.releases import RELEASES
 
 from flobc.cli.main import main
-from flobc.protocol.versions import PAGE_FORMAT, is_current
+from flobc.protocol.versions import PAGE_FORMAT, find_protocol_release, is_current
 from flobc.studies.site.directory import load_document
 from flobc.studies.site.requests import RestoreAccount
 from flobc.study_proof.federation import Card, validate_card
 from tests.releases.files import PERMANENT
 from tests.releases.sites import read_facts, stored_sites
+from tools.layout_description import describe_layouts
 
 
 def flobc(*words, code=0):
@@ -62,7 +61,6 @@ def check_results(folder):
     results = folder / "results"
     shown = flobc("verify", results, "--federation", facts["federation"])
     assert "reports signed by east, north, south, west" in shown
-    assert ("log was not replayed" in shown) != is_current(facts["protocol"])
     if json.loads((results / "flobc-results.json").read_text())["version"] == PAGE_FORMAT:
         with changed(results / "results.html", lambda page: re.sub(rb">0\.\d", b">1.0", page, count=1)):
             assert "results.html differs" in flobc("verify", results, code=3)
@@ -83,19 +81,17 @@ def _forge_block(export):
     return forged.getvalue()
 
 
-def check_chain(folder):
-    """A chain may need its own release, which the message then names."""
-    protocol = read_facts(folder)["protocol"]
-    if is_current(protocol):
-        flobc("verify", folder / "chain.flobc.zip")
-    else:
-        needed = [name for name, versions in RELEASES.items() if versions["protocol"] == protocol][-1]
-        assert f"needs FLoBC {needed} " in flobc("verify", folder / "chain.flobc.zip", "--full", code=5)
+def check_refusals(folder):
+    """Old data names the release that reads it."""
+    needs = f"needs FLoBC {find_protocol_release(read_facts(folder)['protocol'])} "
+    for name in ("chain.flobc.zip", "model", "results", "results/model"):
+        assert needs in flobc("verify", folder / name, code=5)
 
 
 def check_site(folder, name):
-    """The site keeps its history, its results and its account, even if it loses its state."""
+    """The site keeps its account and its files. It reads its studies if they have this protocol version."""
     facts = read_facts(folder)
+    is_readable = is_current(facts["protocol"])
     root = folder / "sites" / name
     validate_card(load_document(Card, root / f"{name}.card"))
     log = (root / "public" / "audit.jsonl").read_bytes()
@@ -105,12 +101,17 @@ def check_site(folder, name):
         assert not [problem for problem in overview.problems if "certificate ends" not in problem]
         assert overview.datasets["genomes"].spent == pytest.approx(facts["epsilon"])
         assert overview.datasets["patients"].spent is None
-        for study in ("relapse", "private"):
+        for study in ("relapse", "private") if is_readable else ():
             view = overview.find_study(study)
             assert (view.stage, len(view.reported), bool(view.site_table)) == ("finished", 4, True)
-        assert ("running" in sites[name].runner.running) == is_current(facts["protocol"])
+        assert ("running" in sites[name].runner.running) == is_readable
+    assert (root / "public" / "results" / "private" / "model" / "genesis").exists()
     assert (root / "public" / "audit.jsonl").read_bytes().startswith(log)
     assert "published" in flobc("site", "log", "--study", "private", "--dir", root)
+    if not is_readable:
+        assert "old protocol version" in flobc("study", "show", "private", "--dir", root, code=5)
+        return
+
     assert "epsilon" in flobc("study", "show", "private", "--dir", root)
     flobc("study", "export", "private", "--out", folder / f"private-{name}", "--dir", root)
     flobc("verify", folder / f"private-{name}", "--federation", facts["federation"])
@@ -121,7 +122,9 @@ def check_lost_state(folder, name):
     (lost / "sites" / name / "state.json").unlink()
     with stored_sites(lost, [name]) as sites:
         assert sites[name].ask(RestoreAccount(name)) == ""
-        assert sites[name].overview.datasets["genomes"].spent == pytest.approx(read_facts(folder)["epsilon"])
+        facts = read_facts(folder)
+        expected = pytest.approx(facts["epsilon"]) if is_current(facts["protocol"]) else None  # None: without noise
+        assert sites[name].overview.datasets["genomes"].spent == expected
 
 
 def check_source(folder):
@@ -133,8 +136,11 @@ def check_source(folder):
 
 def check_files(folder, name="south"):
     check_source(folder)
-    check_model(folder)
-    check_results(folder)
-    check_chain(folder)
+    if is_current(read_facts(folder)["protocol"]):
+        check_model(folder)
+        check_results(folder)
+        flobc("verify", folder / "chain.flobc.zip")
+    else:
+        check_refusals(folder)
     check_lost_state(folder, name)
     check_site(folder, name)

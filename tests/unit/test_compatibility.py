@@ -1,32 +1,25 @@
-"""The files of every release are read by every later one. Old, unknown and forged data get different answers."""
+"""Old, unknown and forged data get different answers, and a site keeps its account in every release."""
 
 import json
 import shutil
 import zipfile
-from dataclasses import dataclass, field, replace
-from typing import Literal
 
 import pytest
-from flobc.protocol.earlier_encodings import describe_layouts, get_class
-from flobc.protocol.releases import LAYOUTS, RELEASES
 
-from flobc.errors import UnknownVersionError
+from flobc.errors import OldVersionError, UnknownVersionError
 from flobc.model_export.proof import hash_files
-from flobc.protocol.blocks import Reason
-from flobc.protocol.encoding import U16, U32, Key, compute_digest, decode, encode
-from flobc.protocol.params import PrivacyParams
-from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION
+from flobc.protocol.versions import FORMATS, PROTOCOL_VERSION, RELEASES, Release, describe_protocol
 from flobc.studies.site.directory import SiteDirectory
 from flobc.studies.site.doctor_checks import examine_site
 from flobc.studies.site.requests import RestoreAccount
-from flobc.study_proof.records import sign_record
 from flobc.version import __version__
 from tests.releases import later_release
 from tests.releases.checks import changed, check_files, flobc
-from tests.releases.files import FOLDER, make_files
+from tests.releases.files import FOLDER, get_stored_path, make_files
 from tests.releases.sites import read_facts, stored_sites
-from tests.support.studies import CODE, GENESIS
-from tools.version import VERSIONED, list_changes
+from tests.support.studies import CODE
+from tools.generated import ROOT
+from tools.version import list_changes
 
 DOCUMENTS = {
     "model/flobc.json": "verify model",
@@ -61,28 +54,36 @@ def set_version(version):
 
 
 @pytest.mark.slow
-def test_the_files_of_all_releases_are_read(tmp_path):
+@pytest.mark.parametrize("path", sorted(FOLDER.glob("*.tar.xz")), ids=lambda path: path.name)
+def test_stored_files_are_read_or_refused_and_sites_keep_their_accounts(path, tmp_path):
     """CHAIN-40, STUDY-16."""
-    assert {path.name.removesuffix(".tar.xz") for path in FOLDER.glob("*.tar.xz")} == set(RELEASES)
-    for release in RELEASES:
-        shutil.unpack_archive(FOLDER / f"{release}.tar.xz", tmp_path / release)
-        check_files(tmp_path / release)
+    shutil.unpack_archive(path, tmp_path / "files")
+    check_files(tmp_path / "files")
 
 
-@pytest.mark.slow
-def test_this_release_reads_its_own_files(files):
-    """CHAIN-40, STUDY-16."""
-    check_files(files)
+def test_old_data_names_a_release_that_the_table_has(monkeypatch):
+    """CHAIN-40."""
+    table = (ROOT / "docs" / "reference" / "compatibility.md").read_text()
+    for name, release in RELEASES.items():
+        assert f"| {name} | {release.protocol} |" in table
+    assert f"| {PROTOCOL_VERSION} |" in table
+
+    monkeypatch.setattr("flobc.protocol.versions.PROTOCOL_VERSION", 200)
+    assert "needs FLoBC 2.0.0 (this is a development version after FLoBC" in describe_protocol(12)
+    monkeypatch.setitem(RELEASES, "99.0.0", Release(200, 2))
+    assert "needs FLoBC 1.0.0 (this is FLoBC" in describe_protocol(11)
 
 
-def test_released_layouts_stay():
-    """CHAIN-31, CHAIN-40."""
-    current = describe_layouts(*VERSIONED)
-    assert LAYOUTS.get(PROTOCOL_VERSION, current) == current, "a changed layout needs a new PROTOCOL_VERSION"
-    for layouts in LAYOUTS.values():
-        for name, members in layouts.items():
-            if members[0].split()[1].isdecimal():
-                assert set(members) <= set(current[name]), "a member of an enumeration keeps its name and its number"
+def test_a_site_whose_account_lacks_its_sums_does_not_start(tmp_path):
+    """STUDY-16: as 1.0.0 has stored it."""
+    shutil.unpack_archive(get_stored_path(12), tmp_path)
+    path = tmp_path / "sites" / "south" / "state.json"
+    state = json.loads(path.read_text())
+    for item in state["participations"]:
+        del item["sums"]
+    path.write_text(json.dumps(state | {"version": 1}))
+    with pytest.raises(OldVersionError, match="Start the site once with FLoBC 2"):
+        SiteDirectory(path.parent).read_state()
 
 
 @pytest.mark.slow
@@ -206,68 +207,12 @@ def test_a_site_does_not_touch_the_state_of_a_later_format(files):
         SiteDirectory(files / "sites" / "south").read_state()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_state_lost", [False, True])
-def test_invalid_params_of_an_old_proposal_neither_run_nor_blind_a_site(files, monkeypatch, is_state_lost):
-    """STUDY-16: nobody checks their ranges."""
-    monkeypatch.setitem(LAYOUTS, 1, describe_layouts(*VERSIONED))
-    if is_state_lost:  # the site then declines nothing
-        (files / "sites" / "south" / "state.json").unlink()
-    with stored_sites(files, ["south"]) as sites:
-        north = SiteDirectory(files / "sites" / "north").load_secrets().identity
-        for name, noise in (("little", 1), ("much", 2**64 - 1)):
-            params = replace(GENESIS.params, privacy=PrivacyParams(noise, 0, 0))
-            genesis = replace(GENESIS, version=1, params=params)
-            proposal = sites.build_proposal(name, genesis=genesis, dataset="genomes", rounds=2**32 - 1)
-            sites.broker.open("board").append(b"", encode(sign_record(north, sites.federation.id, proposal)))
-        sites.settle()
-        for name in ("little", "much"):
-            assert sites["south"].get_answer(name).startswith("waiting" if is_state_lost else "declined: the study has")
-            assert name not in sites["south"].runner.starts
-    assert "much north genomes" in flobc("study", "show", "--dir", "sites/south")
-    assert "they use the old protocol version 1" in flobc("study", "show", "much", "--dir", "sites/south")
-
-
-def test_an_earlier_layout_keeps_its_bytes_and_gets_todays_defaults(monkeypatch):
-    """CHAIN-40."""
-
-    @dataclass(frozen=True)
-    class Gone:
-        by_key: dict[Key, tuple[U16, ...]]
-
-    @dataclass(frozen=True)
-    class Before:
-        mode: Literal["old", "other"]
-        gone: Gone | None
-        count: U16
-        reason: Reason
-
-    @dataclass(frozen=True)
-    class Today:
-        count: U32
-        reason: Reason
-        mode: Literal["other"]
-        added: U16 = 7
-        more: tuple[U16, ...] = field(default_factory=tuple)
-
-        @property
-        def total(self):
-            return self.count + self.added + len(self.more)
-
-    Before.__name__ = "Today"
-    monkeypatch.setitem(LAYOUTS, 1, describe_layouts(Before))
-    before = Before("old", Gone({bytes(32): (1, 2)}), 3, Reason.FAULT)
-    read = decode(get_class(Today, 1), encode(before))
-    assert isinstance(read, Today)
-    assert (read.total, read.mode, read.reason) == (10, "old", Reason.FAULT)
-    assert compute_digest(replace(read, count=4)) == compute_digest(replace(before, count=4))
-
-
 def test_the_version_is_set_in_every_file_that_names_an_image(monkeypatch, tmp_path):
     (tmp_path / "CHANGELOG.md").write_text("## Unreleased\n")
     monkeypatch.setattr("tools.version.CHANGELOG", tmp_path / "CHANGELOG.md")
     changes = {path.as_posix(): text for path, text in list_changes("99.0.0")}
     assert sum('appVersion: "99.0.0"' in text and "\nversion: 99.0.0\n" in text for text in changes.values()) == 2
+    assert any(f'"99.0.0": Release(protocol={PROTOCOL_VERSION},' in text for text in changes.values())
     assert "## 99.0.0\n" in changes.values()
     assert any("\nTAG ?= 99.0.0\n" in text for text in changes.values())
     assert not [name for name, text in changes.items() if f":{__version__}" in text or f"{__version__}-cuda" in text]

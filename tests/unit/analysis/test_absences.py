@@ -75,7 +75,7 @@ def test_status_doctor_and_card_name_a_site_that_failed(root, tmp_path, capsys):
     assert main(["status", str(root), "--json"]) == 0
     status = json.loads(capsys.readouterr().out)
     (notice,) = status["notices"]
-    assert notice["message"].startswith("Only 4 of 5 trainers take part: trainer 4 is absent, with no update in any")
+    assert notice["message"].startswith("Only 4 of 5 trainers take part: trainer-4 is absent, with no update in any")
     assert (status["trainers"], status["trainers_taking_part"]) == (5, 4)
     assert [(item.level, item.message) for item in check_run(root)] == [("warning", notice["message"])]
     assert main(["model", "export", str(root), "--out", str(tmp_path / "model"), "--quiet"]) == 0

@@ -118,7 +118,7 @@ def test_the_command_recomputes_it_from_an_export_without_updates(
     for line, row in zip(actual["contributions"], result.compute_contribution(3, 6), strict=True):
         assert line.items() <= row.items()
     assert main(["chain", "contribution", str(result.directory)]) == 0
-    assert "trainer 5" in capsys.readouterr().out.splitlines()[-1]
+    assert "trainer-5" in capsys.readouterr().out.splitlines()[-1]
     assert main(["chain", "contribution", export, "--to", "99"]) != 0
     assert main(["chain", "contribution", export, "--chain-id", "0" * 64]) != 0
 

@@ -142,7 +142,7 @@ def test_a_repeated_finding_is_told_with_its_cause(
     key = honest.prepared.trainers[2].public_key
     (notice,) = find(honest, lambda block: change_decision(set_losses(block, 0.3, 0.3), key, **changes), blocks=3)
     assert (notice.kind, notice.cause, notice.parties) == (kind, cause, (key,))
-    assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer 2 ")
+    assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer-2 ")
     assert find(honest, lambda block: change_decision(set_losses(block, 0.3, 0.3), key, **changes), blocks=2) == []
 
 
@@ -180,7 +180,7 @@ def test_trainers_that_slow_the_training_are_named(honest, first, fall, norm, ro
     assert told.keys() == named
     for number, notice in told.items():
         text = notice.describe(Annotations(honest.names))
-        assert f"trainer {number} worked against the others in {rounds[number]} of the last 6 rounds" in text
+        assert f"trainer-{number} worked against the others in {rounds[number]} of the last 6 rounds" in text
         assert ("cannot predict the labels" in text) == (not fall)
 
 
@@ -281,7 +281,7 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
 def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
     (row,) = attacked.notices
     assert (row["kind"], row["cause"]) == ("left_out", "harm")
-    assert "trainer 5" in row["message"]
+    assert "trainer-5" in row["message"]
     negative = sum(update["score"] < 0 for update in attacked.updates if update["trainer"] == 5)
     assert row["message"].endswith(f"Its score was negative in {negative} of these rounds.")
     assert attacked.directory is not None
@@ -334,9 +334,9 @@ def ask_ledger(result: RunResult, names: dict[bytes, str]) -> Callable[[Sequence
 def test_a_ledger_cannot_write_other_lines_into_a_trainers_log(caplog: pytest.LogCaptureFixture) -> None:
     loop: Any = WaitingLoop()
     notices = [TrainerNotice(key, "left_out", "harm", "one\ntwo") for key in (b"own", b"other")]
-    ShareReview({b"own": "trainer 0"}, lambda _: notices, loop, NotingMeter()).on_block(5)
+    ShareReview({b"own": "trainer-0"}, lambda _: notices, loop, NotingMeter()).on_block(5)
     loop.posted.get(timeout=PATIENCE_S)()
-    assert caplog.messages == ["A ledger reports about trainer 0: onetwo"]
+    assert caplog.messages == ["A ledger reports about trainer-0: onetwo"]
 
 
 @pytest.mark.parametrize(("trainer", "told"), [(5, 1), (0, 0)])
@@ -402,7 +402,7 @@ def test_a_large_claim_is_told_beside_another_notice_of_its_trainer(tmp_path, ca
     result = run(directory=tmp_path / "run", rounds=ROUNDS, attack="label_flip:claim=3@0.17", **WIDE_BOUND)
     messages = [row["message"] for row in result.notices]
     assert [row["kind"] for row in result.notices] == ["left_out", "large_claim"]
-    assert messages[1].startswith("The size that trainer 5 claims, ")
+    assert messages[1].startswith("The size that trainer-5 claims, ")
     assert [item.message for item in check_run(tmp_path / "run")] == messages
     signs = read_symptoms(result.state.params, result.blocks[-1])
     assert decode_symptoms(encode_symptoms(signs)) == signs

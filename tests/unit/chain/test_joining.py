@@ -48,7 +48,7 @@ INVITE = build_genesis(params=build_params(mode="invite"))
 
 def invite(path: Path, genesis: Genesis = INVITE, max_joins: int = 1, until: int = 100) -> Join:
     create_invitation(path, build_initial_state(genesis), OPERATOR, max_joins, until)
-    join = find_join(genesis, NEWCOMER, path)
+    join = find_join(genesis, NEWCOMER, "joiner", path)
     assert join is not None
     return join
 
@@ -65,9 +65,9 @@ def test_an_invitation_file_makes_a_join_that_the_chain_takes(tmp_path: Path) ->
 def test_a_member_needs_no_join_and_an_open_chain_no_invitation(tmp_path: Path) -> None:
     member = Identity.from_seed(bytes(32))
     genesis = replace(INVITE, trainers=tuple(sorted((*INVITE.trainers, member.public_key))))
-    assert find_join(genesis, member, tmp_path / "no invitation") is None
+    assert find_join(genesis, member, "joiner", tmp_path / "no invitation") is None
     open_chain = build_genesis(params=build_params(mode="open"))
-    join = find_join(open_chain, NEWCOMER, None)
+    join = find_join(open_chain, NEWCOMER, "joiner", None)
     assert join is not None
     assert NEWCOMER.public_key in apply_record(build_initial_state(open_chain), encode_record(join)).core.trainers
 
@@ -81,14 +81,14 @@ def test_invalid_who_may_not_ask_is_told_why(tmp_path: Path) -> None:
         (other, path, "is for chain"),
     ):
         with pytest.raises(UsageError, match=sentence):
-            find_join(genesis, NEWCOMER, file)
+            find_join(genesis, NEWCOMER, "joiner", file)
     # A plan may change these, so a trainer reports them and waits.
     for genesis, sentence in (
         (build_genesis(), "is not on its allowlist"),
         (INVITE, "needs an invitation"),
         (replace(INVITE, validators=(NEWCOMER.public_key,)), "is a validator of this chain"),
     ):
-        join = find_join(genesis, NEWCOMER, None)
+        join = find_join(genesis, NEWCOMER, "joiner", None)
         assert join is not None
         assert sentence in (find_health_issue(build_initial_state(genesis), join) or "")
 
@@ -202,10 +202,10 @@ def test_invalid_an_invitation_that_can_help_nobody_is_told(tmp_path: Path) -> N
     with pytest.raises(UsageError, match="expired at height 3"):
         simulation.ask(invite(tmp_path / "expiring", simulation.chain.genesis, until=3))
     used = load_invitation_for(simulation, tmp_path / "used")
-    simulation.chain.send(build_join(simulation.chain.genesis, identity("somebody"), used))
+    simulation.chain.send(build_join(simulation.chain.genesis, identity("somebody"), "joiner", used))
     simulation.make_block()
     with pytest.raises(UsageError, match="1 joins are used up"):
-        simulation.ask(build_join(simulation.chain.genesis, NEWCOMER, used))
+        simulation.ask(build_join(simulation.chain.genesis, NEWCOMER, "joiner", used))
     with pytest.raises(TransientError, match="did not accept 1 of 1 requests within"):
         simulation.ask(invite(tmp_path / "good", simulation.chain.genesis), timeout_s=3)
     full = Waiting(Chain(params=build_params(mode="invite", max_trainers=3)))
@@ -216,7 +216,7 @@ def test_invalid_an_invitation_that_can_help_nobody_is_told(tmp_path: Path) -> N
 def test_a_request_that_kafka_does_not_acknowledge_ends_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member_requests, "ACKNOWLEDGED_S", 0.01)
     simulation = Waiting(Chain(params=build_params(mode="open")))
-    join = build_join(simulation.chain.genesis, NEWCOMER, None)
+    join = build_join(simulation.chain.genesis, NEWCOMER, "joiner", None)
     with pytest.raises(TransientError, match="Kafka did not acknowledge the request in time"):
         send_requests(simulation.chain.genesis, simulation.ledger, SilentUpdates(), [join], lambda *_: False, 60)  # type: ignore[arg-type]
 
@@ -258,7 +258,7 @@ def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: Servi
     if path is not None:
         create_invitation(path, build_initial_state(simulation.genesis), OPERATOR, 1, 100)
     simulation.start()
-    simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, path), shard=1)
+    simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, "joiner", path), shard=1)
 
     def counts() -> bool:
         simulation.require_no_error()
@@ -281,7 +281,7 @@ def test_a_trainer_service_repeats_its_request_while_nobody_answers(
         updates.seek(dict.fromkeys(range(updates.partitions), 0))
         return sum(isinstance(read_record(entry.value), Join) for entry in updates.read(0.0))
 
-    simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, None), shard=1)
+    simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, "joiner", None), shard=1)
     wait_until(lambda: count_requests() >= 3, "a third request")
     simulation.start()
     wait_until(lambda: NEWCOMER.public_key in simulation.followers[2].state.core.trainers, "the admission")

@@ -27,7 +27,7 @@ from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import OPTIMIZERS, RULES
 from flobc.protocol.sync_schemes import SCHEMES
 from flobc.protocol.trust import POLICIES
-from flobc.protocol.versions import PROTOCOL_VERSION
+from flobc.protocol.versions import PAGE_FORMAT, PROTOCOL_VERSION, RELEASES, Release
 from tests.chains import make_chains
 from tests.support.served_chain import ServedChain
 
@@ -82,7 +82,8 @@ def test_the_stored_chains_contain_every_kind_of_judgement() -> None:
     assert any(item.discount < 1 << 16 and item.is_aggregated for item in decisions)
 
 
-def test_a_chain_of_this_version_is_never_replaced(tmp_path: Path) -> None:
+def test_a_chain_of_a_released_version_is_never_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(RELEASES, "99.0.0", Release(PROTOCOL_VERSION, PAGE_FORMAT))
     folder = Path(shutil.copytree(make_chains.FOLDER, tmp_path / "chains"))
     with pytest.raises(SystemExit, match="raise PROTOCOL_VERSION"):
         make_chains.main(["encrypted"], folder)

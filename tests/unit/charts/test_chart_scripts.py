@@ -120,7 +120,7 @@ def test_every_node_can_enrol(published: Api, tmp_path: Path) -> None:
             assert identity.public_key in genesis.validators
             assert FileModels(data / "models").get(genesis.initial_model) is not None
         else:
-            assert (find_join(genesis, identity, data / "invitation") is None) is (index == 0)
+            assert (find_join(genesis, identity, "joiner", data / "invitation") is None) is (index == 0)
 
 
 def test_the_first_model_is_computed_by_each_validator(api: Api, tmp_path: Path) -> None:

@@ -314,7 +314,6 @@ def test_studies_that_cannot_be_read_are_named_and_hide_nothing(flobc, tmp_path,
         for site in sites.values():
             site.stop()
         monkeypatch.setattr("flobc.protocol.versions.PROTOCOL_VERSION", PROTOCOL_VERSION + 1)
-        monkeypatch.setattr("flobc.protocol.releases.LAYOUTS", {})
         for site in sites.values():
             site.start()
         sites.settle()

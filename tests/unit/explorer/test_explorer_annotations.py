@@ -14,19 +14,14 @@ import httpx
 import pytest
 
 from flobc import run
-from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.analysis.site_tests import build_site_tests, save_site_tests
 from flobc.chain.annotations import Annotations
-from flobc.chain.local_system_directory import NAMES
-from flobc.chain.offchain_metadata import find_annotations, load_names
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
-from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
-from flobc.ops.local.system import save_names
 from tests.support.explored import HOSTILE, PATIENCE_S
 from tests.support.small_chain import build_task
-from tests.support.stopped_system import PLAN
 
 ROUNDS, TRAINERS = 3, 4
 
@@ -66,34 +61,23 @@ def test_trainers_have_names_counts_and_marks(root: Path) -> None:
             key = re.findall(r"/trainers/(\w{64})", row)[0]
             *_, taken, refused = re.findall(r'<td class="n">([^<]*)</td>', row)
             assert (int(taken), int(refused)) == (accepted[key], rejected[key])
-            assert ('class="attack">nan<' in row) == (f">trainer {TRAINERS - 1} <" in row)
+            assert ('class="attack">nan<' in row) == (f">trainer-{TRAINERS - 1}<" in row)
         assert sum('class="attack"' in row for row in rows) == 1
+        assert "This is an experiment" not in client.get("/").text
         assert f"of {ROUNDS}<" in client.get("/").text
 
 
-def test_names_are_shown_as_text(root: Path) -> None:
-    keys = open_chain(root).genesis.trainers
-    with viewing(root, Annotations({keys[0]: HOSTILE})) as client:
-        for path in ("/trainers", f"/trainers/{keys[0].hex()}", f"/blocks/{ROUNDS}"):
+def test_every_page_of_an_experiment_says_so_and_shows_its_texts_as_text(root: Path) -> None:
+    key = next(key for key, name in open_chain(root).genesis.names.items() if name == "trainer-1")
+    with viewing(root, Annotations(experiment={"trainer-1": HOSTILE})) as client:
+        for path in ("/trainers", f"/trainers/{key.hex()}", f"/blocks/{ROUNDS}"):
             text = client.get(path).text
+            assert text.count('<span class="attack">') == 1
             assert "&lt;script&gt;" in text
             assert "<script>alert" not in text
-
-
-def test_a_system_names_its_trainers_without_their_secret_keys(tmp_path: Path) -> None:
-    made = []
-    for index in range(PLAN.trainers):
-        (tmp_path / "nodes" / f"trainer-{index}").mkdir(parents=True)
-        made.append(create_key_file(tmp_path / "nodes" / f"trainer-{index}" / "key").public_key)
-    save_names(tmp_path, PLAN)
-    assert load_names(tmp_path / NAMES) == {key: f"trainer {index}" for index, key in enumerate(made)}
-
-
-@pytest.mark.parametrize("text", ["[1]", "{", '{"xyz": "a"}'])
-def test_invalid_names(tmp_path: Path, text: str) -> None:
-    (tmp_path / NAMES).write_text(text)
-    with pytest.raises(DataError, match="write them as"):
-        load_names(tmp_path / NAMES)
+        for path in ("/", "/validators", "/verify", "/blocks/99"):
+            assert "This is an experiment" in client.get(path).text
+        assert "attack on purpose" not in client.get("/trainers").text
 
 
 def test_the_training_page_shows_the_results_at_each_site(root: Path, tmp_path: Path) -> None:

@@ -53,7 +53,8 @@ def test_only_the_named_trainer_attacks(tmp_path: Path, monkeypatch, name: str, 
     assert [wraps[0](SimpleNamespace(index=index), learning) == "attacker" for index in range(3)] == expected
 
     save_plan(tmp_path, plan)
-    system.save_names(tmp_path, plan)
+    if partition == "groups":
+        assert set(load_genesis(tmp_path).names.values()) == {"east", "north", "st-mary", "validator-0"}
     assert find_annotations(tmp_path).attacks == {system.ensure_key(tmp_path, "trainer", wanted).public_key: "zero"}
 
 

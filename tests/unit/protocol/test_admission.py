@@ -14,7 +14,7 @@ GOOD = 100_000
 
 
 def build_join(chain: Chain) -> Join:
-    return Join(chain.state.chain, NEWCOMER.public_key, None)
+    return Join(chain.state.chain, NEWCOMER.public_key, "joiner", None)
 
 
 def by_invitation(**changes) -> Chain:

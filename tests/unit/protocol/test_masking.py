@@ -278,7 +278,7 @@ def test_a_trainer_that_keeps_starting_again_causes_a_notice_that_blames_no_othe
         chain.commit(chain.genesis.initial_model)
     (notice,) = NoticeWatch(chain.state.params, chain.blocks).list_notices()
     assert (notice.cause, notice.parties) == ("masking_keys", ())
-    assert caplog.text.count(f"Trainer {record.member.hex()[:8]} has started again") == 6
+    assert caplog.text.count(f"{chain.state.get_name(record.member)} has started again") == 6
 
 
 def test_one_validators_new_key_does_not_end_a_slow_round(chain):
@@ -353,7 +353,7 @@ def test_one_false_box_is_logged_and_does_not_stop_the_round(chain, caplog):
     header = next(iter(fix_list(chain).headers.values()))
     spoil_boxes(chain, header, 1)
     assert len(finish(chain).accepted) == 4
-    assert f"Trainer {header.trainer.hex()[:8]} gave this validator false shares" in caplog.text
+    assert f"{chain.state.get_name(header.trainer)} gave this validator false shares" in caplog.text
 
 
 def test_without_enough_shares_the_round_closes_at_a_deadline(chain):
@@ -459,7 +459,7 @@ def test_clipped_values_are_counted_and_told_to_their_trainer(chain, caplog):
     (header,) = chain.train(0)
     clipped = int((abs(chain.plain[header.update_id][:5]) > 2).sum())
     assert counts == [clipped] != [0]
-    assert f"clipped {clipped} of the 7 values in trainer 0's update for round 2" in caplog.text
+    assert f"clipped {clipped} of the 7 values in trainer-0's update for round 2" in caplog.text
 
 
 def test_many_tensors_share_segments():

@@ -477,7 +477,7 @@ def test_the_operator_learns_what_a_plan_waits_for() -> None:
     for validator in range(3):
         assert describe_progress(chain.state, plan).startswith(f"{validator} of the 3 validators")
         chain.approve(validator, plan)
-    assert f"the new validators {NEWCOMERS[0].public_key.hex()[:8]}" in describe_progress(chain.state, plan)
+    assert f"the new validators {plan.names[NEWCOMERS[0].public_key]}" in describe_progress(chain.state, plan)
     assert describe_progress(chain.state, chain.build_plan(round_timeout_ms=1_000)).startswith("0 of the 3")
     chain.approve(NEWCOMERS[0], plan)
     assert "waits for the blocks" in describe_progress(chain.state, plan)

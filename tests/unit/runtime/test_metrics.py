@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 
 from flobc.adapters.prometheus import Metrics
-from flobc.ports.telemetry import SILENCE
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import take_record
 from flobc.protocol.messages import Ready, encode_record, sign
 from flobc.runtime.chain_metrics import (
     MAX_TRAINERS,
+    MAX_VALIDATORS,
     ChainMetrics,
     TrustGauges,
     build_validator_names,
@@ -21,7 +21,7 @@ from flobc.runtime.chain_metrics import (
     divide_whole,
     get_quantile,
 )
-from tests.support.dialogue import Chain, digest
+from tests.support.dialogue import Chain, build_genesis, build_params, digest
 from tests.support.scraping import Samples, add_up, scrape
 
 
@@ -228,8 +228,12 @@ def test_quantiles_are_lower_ones_and_nothing_has_no_shares() -> None:
 
 
 def test_no_label_grows_with_the_chain() -> None:
-    get_name = TrustGauges(SILENCE, {})._name
-    keys = [digest("trainer", number) for number in range(10 * MAX_TRAINERS)]
-    assert len({get_name(key) for key in keys}) == MAX_TRAINERS + 1
-    assert get_name(keys[0]) == keys[0].hex()[:8], "a name once given stays"
-    assert len(set(build_validator_names(keys).values())) < len(keys)
+    params = build_params(max_trainers=100)
+    state = build_initial_state(build_genesis(MAX_VALIDATORS + 2, MAX_TRAINERS + 2, params))
+    labels = []
+    meter = Metrics()
+    meter.set = lambda *_, **given: labels.extend(value for name, value in given.items() if name == "trainer")
+    TrustGauges(meter, {}).on_block(state, live=False)
+    assert set(labels) == {f"trainer-{number}" for number in range(MAX_TRAINERS)}
+    validators = {f"validator-{number}" for number in range(MAX_VALIDATORS)}
+    assert set(build_validator_names(state).values()) == {*validators, "other"}

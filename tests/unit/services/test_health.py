@@ -61,7 +61,7 @@ def chain() -> Chain:
 def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Participation, HealthIssues, HandScheduler]:
     health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
     key = chain.trainers[trainer].public_key
-    actual = Participation(f"trainer {trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
+    actual = Participation(f"trainer-{trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
     actual._begun = 0
     return actual, health_issues, scheduler
 
@@ -78,12 +78,12 @@ def test_a_cause_is_told_once_and_until_the_trainer_takes_part_again(
         participation.on_block(chain.state)
     assert caplog.text.count("its training gives no finite numbers, because row 3 has nan") == 1
     (finding,) = check_health_issues(tmp_path)
-    assert (finding.level, finding.check) == ("problem", "trainer 0")
+    assert (finding.level, finding.check) == ("problem", "trainer-0")
     assert "row 3 has nan" in finding.message
     participation.on_trained()
     participation.on_published(chain.state.height)
     participation.on_block(chain.state)
-    assert not health_issues.is_reported("trainer 0")
+    assert not health_issues.is_reported("trainer-0")
     assert list(check_health_issues(tmp_path)) == []
 
 
@@ -98,7 +98,7 @@ def test_a_spent_privacy_budget_is_told_for_good(
         participation.on_spent_budget()
         participation.on_block(chain.state)  # which still has its last updates
     assert caplog.text.count("its privacy budget is spent") == 1
-    assert health_issues.is_reported("trainer 0")
+    assert health_issues.is_reported("trainer-0")
     (finding,) = check_health_issues(tmp_path)
     assert "FLOBC_DP_EPSILON" in finding.message
 
@@ -109,7 +109,7 @@ def test_a_spent_privacy_budget_is_told_for_good(
         ("nothing", "rounds close before"),
         ("in time", "Kafka may withhold them"),
         ("too late", "after their rounds have closed"),
-        ("and rejected", "no update of trainer 2"),
+        ("and rejected", "no update of trainer-2"),
     ],
 )
 def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
@@ -129,12 +129,12 @@ def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
         participation.on_block(state)
         scheduler.advance(1)
     assert caplog.text.count(cause) == 1
-    assert health_issues.is_reported(f"trainer {ABSENT}") is not published.startswith("and"), (
+    assert health_issues.is_reported(f"trainer-{ABSENT}") is not published.startswith("and"), (
         "one that is refused takes part"
     )
     present, health_issues, _ = watch(chain, 0)
     present.on_block(chain.state)
-    assert not health_issues.is_reported("trainer 0")
+    assert not health_issues.is_reported("trainer-0")
 
 
 @pytest.mark.slow
@@ -168,10 +168,10 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
             simulation.start_trainer(ABSENT)
             assert is_waiting.wait(PATIENCE_S)
         simulation.start_trainers((0, 1))
-        wait_until(lambda: f"trainer {ABSENT} does not take part" in caplog.text, "the trainer's word")
+        wait_until(lambda: f"trainer-{ABSENT} does not take part" in caplog.text, "the trainer's word")
     finally:
         simulation.stop()
-    said = "\n".join(message for message in caplog.messages if f"trainer {ABSENT}" in message)
+    said = "\n".join(message for message in caplog.messages if f"trainer-{ABSENT}" in message)
     assert cause in said
     assert "rounds close before" not in said
     assert "see its scores" not in said

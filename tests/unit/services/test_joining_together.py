@@ -46,7 +46,7 @@ def start_newcomers(simulation: ServiceSimulation, count: int, per_process: int)
     for index in range(first, first + count):
         simulation.identities.append(identity(f"newcomer {index}"))
         simulation.trainer_shards.append(simulation.shards.trainers[index % first])
-        simulation.joins[index] = find_join(simulation.genesis, simulation.identities[index], path)
+        simulation.joins[index] = find_join(simulation.genesis, simulation.identities[index], "joiner", path)
     for index in range(first, first + count, per_process):
         simulation.start_trainers(range(index, index + per_process))
 
@@ -94,7 +94,10 @@ def test_a_flood_of_joins_writes_no_more_than_a_round_can_admit(build: Build, mo
     simulation = build(2, 1, mode=mode, max_joins_per_block=3)
     founder = simulation.identities[0]
     records: list[Signed] = [
-        sign(replace(build_join(simulation.genesis, stranger, None), countersignature=bytes([number]) * 64), stranger)
+        sign(
+            replace(build_join(simulation.genesis, stranger, "joiner", None), countersignature=bytes([number]) * 64),
+            stranger,
+        )
         for stranger in map(identity, range(100, 140))
         for number in range(3)
     ]

@@ -135,7 +135,7 @@ def test_what_strangers_write_changes_nothing(simulation: ServiceSimulation) -> 
     stranger = identity("stranger")
     forged = build_payload(trainer=9)
     chain = build_initial_state(simulation.genesis).chain
-    join = sign(Join(chain, stranger.public_key, None), stranger)
+    join = sign(Join(chain, stranger.public_key, "joiner", None), stranger)
     unsigned = dataclasses.replace(join, signature=bytes(64))
     junk = [
         b"\xff junk",

@@ -146,7 +146,7 @@ def test_commands_show_names(study, ledger, say, tmp_path):
         say("doctor", "--ledger", ledger, "--genesis", tmp_path / "genesis"),
     ):
         assert all(name in text for name in CONSENTED)
-        assert not any(key.hex()[:8] in text for key in study.chain.study.names)
+        assert not any(key.hex()[:8] in text for key in study.chain.genesis.names)
     assert "| east | `" in (tmp_path / "report.md").read_text()
     status = json.loads(say("status", ledger, "--json"))
     assert (status["rounds"], status["finished"], status["study"]["not_taking_part"]) == (ROUNDS, True, ["west"])
@@ -173,7 +173,7 @@ def test_metrics_and_logs_have_names(study):
         metrics.on_record(step)
     for role in ("trainer", "validator"):
         assert {value for name, value in labels if name == role} == set(CONSENTED)
-    assert study.chain.name_node("trainer", study.chain.annotations.study.members[0].trainer, 0) == "trainer east"
+    assert study.chain.name_node(study.chain.annotations.study.members[0].trainer, "pod-0") == "east"
 
 
 def test_the_explorer_shows_the_study(study):

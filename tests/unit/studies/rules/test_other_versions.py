@@ -2,31 +2,39 @@
 
 from dataclasses import replace
 from functools import reduce
+from math import inf
 
-from flobc.protocol.earlier_encodings import describe_layouts
-from flobc.protocol.releases import LAYOUTS
+import pytest
 
 from flobc.protocol import versions
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
-from flobc.protocol.sync_schemes import SyncParams
 from flobc.studies.rules.board import MAX_OPEN_PROPOSALS, Board, apply_record, build_board
-from flobc.studies.rules.consent import SiteState, compute_spent, find_unknown_consent, has_forgotten, restore_account
+from flobc.studies.rules.consent import (
+    SiteState,
+    apply_board,
+    compute_spent,
+    find_conflicts,
+    find_obstacle,
+    find_unknown_consent,
+    has_forgotten,
+    restore_account,
+)
 from flobc.studies.site.overview import list_other_versions
 from flobc.study_proof.federation import approve_version, build_card, build_next_version
+from flobc.study_proof.proposals import read_proposal
 from flobc.study_proof.records import BoardRecord, Consent, Stop
+from tests.support.masked_studies import build_masked_proposal
 from tests.support.studies import (
     FEDERATION,
     GENESIS,
     KEYS,
     NAMES,
-    PARAMS,
     Sites,
     build_certificate,
     build_proposal,
     sign,
 )
-from tools.version import VERSIONED
 
 
 def read_board(records: list[BoardRecord]) -> Board:
@@ -60,32 +68,69 @@ def test_a_member_cannot_fill_the_stewards_page_with_later_proposals() -> None:
     assert "stopped" in find_unknown_consent(state, board)
 
 
-def test_a_proposal_that_its_release_refused_erases_no_study_after_an_upgrade(monkeypatch) -> None:
-    """STUDY-10."""
-    invalid = replace(GENESIS, params=replace(PARAMS, sync=SyncParams(min_updates=1)))
-    records = [sign("north", build_proposal("relapse", genesis=invalid))]
-    assert not read_board(records).studies
+class RecordingSites(Sites):
+    """Sites that remember the board's records, and each state of south."""
 
-    class RecordingSites(Sites):
-        def publish(self, record: BoardRecord) -> None:
-            records.append(record)
-            super().publish(record)
+    def __init__(self, policy: str) -> None:
+        self.records: list[BoardRecord] = []
+        self.backups: list[SiteState] = []
+        super().__init__(policy)
 
+    def publish(self, record: BoardRecord) -> None:
+        self.records.append(record)
+        self.backups.append(self.states["south"])
+        super().publish(record)
+
+
+@pytest.fixture
+def upgraded(monkeypatch) -> RecordingSites:
+    """Sites that have started a private study, and then got a release with the next protocol version."""
     sites = RecordingSites("epsilon: 10, approve: [{code: none}]")
     sites.propose(build_proposal("relapse", noise=8_000_000, min_validators=1), approving=NAMES)
-    records.append(sign("north", build_proposal("relapse", rounds=7)))
-    lost = SiteState(KEYS["south"].public_key, FEDERATION)
-
-    def restore() -> tuple[bytes, float]:
-        board = read_board(records)
-        assert has_forgotten(lost, board)
-        spent = compute_spent(
-            restore_account(sites.sites["south"].policy, lost, board).participations, "patients", 1e-5
-        )
-        return board.find_study("relapse").proposed.id, spent
-
-    before = restore()
-    monkeypatch.setitem(LAYOUTS, versions.PROTOCOL_VERSION, describe_layouts(*VERSIONED))
     monkeypatch.setattr(versions, "PROTOCOL_VERSION", versions.PROTOCOL_VERSION + 1)
-    assert before[1] > 0
-    assert restore() == before
+    return sites
+
+
+def get_spent(state: SiteState) -> float:
+    return compute_spent(state.participations, "patients", 1e-5)
+
+
+def test_an_old_study_stays_in_the_account_even_of_a_backup(upgraded) -> None:
+    """STUDY-10."""
+    board = read_board(upgraded.records)
+    site = upgraded.sites["south"]
+    spent = get_spent(upgraded.states["south"])
+    unused = next(state for state in upgraded.backups if state.participations and not state.participations[0].proof)
+    assert not board.studies
+    for state in (upgraded.states["south"], unused):
+        after = apply_board(site, state, board, 0)
+        assert 0 < get_spent(after) == spent
+        assert not has_forgotten(after, board)
+
+
+def test_a_forgotten_old_study_stops_the_site_and_then_counts_as_without_noise(upgraded) -> None:
+    """STUDY-10."""
+    board = read_board(upgraded.records)
+    site = upgraded.sites["south"]
+    lost = SiteState(KEYS["south"].public_key, FEDERATION)
+    assert "lacks its consent to relapse" in find_obstacle(site, lost, board)
+    restored = restore_account(site.policy, lost, board)
+    assert (get_spent(restored), has_forgotten(restored, board)) == (inf, False)
+
+
+def test_an_old_study_keeps_its_name_and_conflicts_with_masked_ones(upgraded) -> None:
+    """STUDY-27."""
+    proposals = {}
+    for name in ("relapse", "masked"):
+        proposal = build_masked_proposal(name)
+        proposals[name] = sign(
+            "east", replace(proposal, genesis=replace(proposal.genesis, version=versions.PROTOCOL_VERSION))
+        )
+    board = read_board([*upgraded.records, *proposals.values()])
+    assert list(board.studies) == [proposals["masked"].digest]
+
+    outsider = SiteState(KEYS["south"].public_key, FEDERATION)
+    (conflict,) = find_conflicts(
+        upgraded.sites["south"], outsider, board, read_proposal(FEDERATION, proposals["masked"])
+    ).values()
+    assert conflict.startswith("relapse has terms that this site no longer knows")
