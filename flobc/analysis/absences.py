@@ -6,13 +6,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import Notice
-from flobc.errors import DataError
+from flobc.chain.block_checks import replay_core
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.presence import is_finished
 from flobc.protocol.consensus.state import CoreState, decode_state
-from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
-from flobc.protocol.encoding import encode
 from flobc.protocol.messages import Join, Status, get_record_type
 from flobc.protocol.params import ChainParams
 
@@ -102,7 +100,7 @@ def read_attendance(reader: ChainReader, height: int) -> Attendance:
     stored = reader.state(block.header.state)
     if stored is None and _has_all_trainers(reader, block):
         return Attendance(reader.genesis.trainers)
-    core = decode_state(stored or encode(_replay(reader, height)), block.header.state)
+    core = decode_state(stored, block.header.state) if stored else replay_core(reader, block.header)
     return compute_attendance(reader.light_client.get_configuration(height + 1).params, core)
 
 
@@ -114,13 +112,3 @@ def _has_all_trainers(reader: ChainReader, block: Block) -> bool:
         return False
     types = {record[0] for record in reader.records() if record}
     return bool(types) and get_record_type(Join) not in types
-
-
-def _replay(reader: ChainReader, height: int) -> CoreState:
-    state = reader.begin()
-    if state.core.height == height:
-        return state.core
-    for step in fold_log(state, reader.records()):
-        if step.after.core.height == height:
-            return step.after.core
-    raise DataError(f"{reader.name} has neither the state nor the log of block {height}.")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 
-from flobc.chain.block_checks import read_newest_state
+from flobc.chain.block_checks import replay_core
 from flobc.chain.readers import ChainReader
 from flobc.errors import FlobcError
-from flobc.protocol.consensus.node_names import get_names
+from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.messages import Join, get_record_type
 
 logger = logging.getLogger(__name__)
@@ -20,23 +20,31 @@ def read_names(reader: ChainReader) -> dict[bytes, str]:
     state cannot be read and checked, this warns, and the result lacks them.
     """
     try:
-        if _may_have_later_nodes(reader):
-            return get_names(reader.genesis, read_newest_state(reader).core)
+        return reader.genesis.names | _read_later_names(reader)
     except FlobcError as error:
-        logger.warning("Nodes that came after the genesis are shown by their keys: %s", error)
-    return dict(reader.genesis.names)
+        logger.warning("Any nodes that came after the genesis are shown by their keys: %s", error)
+        return dict(reader.genesis.names)
 
 
-def _may_have_later_nodes(reader: ChainReader) -> bool:
-    """Return False if the genesis names all nodes. This saves a replay of the log where no states are stored."""
+def _read_later_names(reader: ChainReader) -> dict[bytes, str]:
     if not reader.height:
-        return False
+        return {}
 
-    header = reader.require_block(reader.height).header
-    if header.configured_at or header.next_configuration is not None:
-        return True
-    if reader.genesis.params.admission.mode == "allowlist":
-        return False
-    if reader.checkpoint is not None or reader.state(header.state) is not None or not reader.has_log:
-        return True
-    return any(record[:1] == bytes([get_record_type(Join)]) for record in reader.records())
+    block = reader.require_block(reader.height)
+    header = block.header
+    is_reconfigured = header.configured_at > 0 or header.next_configuration is not None
+    if not is_reconfigured and reader.genesis.params.admission.mode == "allowlist":
+        return {}
+
+    reader.light_client.require_certified(header, block.certificate)
+    if (stored := reader.state(header.state)) is not None:
+        return decode_state(stored, header.state).names
+    if not is_reconfigured and _has_no_join(reader):  # this saves a replay
+        return {}
+    return replay_core(reader, header).names
+
+
+def _has_no_join(reader: ChainReader) -> bool:
+    """Return whether the reader has the whole log, and this has no Join."""
+    join = bytes([get_record_type(Join)])
+    return reader.has_log and reader.checkpoint is None and not any(item.startswith(join) for item in reader.records())

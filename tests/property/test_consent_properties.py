@@ -84,8 +84,10 @@ def test_no_chain_starts_at_a_site_without_its_consent(random):
             study_id = running.proposed.id
             genesis = running.genesis
             assert study_id in approved.keys() - declined
-            assert replace(genesis, trainers=(), validators=(), salt=GENESIS.salt) == approved[study_id].genesis
-            assert running.names[state.find(study_id).consent.trainer] == "south"
+            assert (
+                replace(genesis, trainers=(), validators=(), names={}, salt=GENESIS.salt) == approved[study_id].genesis
+            )
+            assert running.genesis.names[state.find(study_id).consent.trainer] == "south"
             assert len(genesis.trainers) >= 3
             assert chains.setdefault(study_id, genesis) == genesis
     consents = [decode_body(Consent, record).study for record in set(published) if record.kind == "Consent"]

@@ -261,7 +261,7 @@ def verify_study(folder, federation):
         for role in ("trainer", "validator")
         if consent[role]
     }
-    chain = CHAINS.digest(proposal["genesis"] | nodes | {"salt": salt, "names": names}, "Genesis")
+    chain = CHAINS.digest(proposal["genesis"] | nodes | {"salt": salt, "names": dict(sorted(names.items()))}, "Genesis")
     verify_export(folder / "chain.flobc.zip", chain)
     model = verify_model(folder / "model", chain)
     bodies = {

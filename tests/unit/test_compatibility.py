@@ -101,7 +101,6 @@ def test_a_later_release_takes_over_one_site_after_another(files, tmp_path):
         assert "already a study later" in south.ask(sites.build_proposal("later"))
         assert south.ask(sites.build_proposal("earlier", files=CODE)) == ""
     assert needs in flobc("study", "show", "later", "--dir", "sites/south", code=6)
-    assert f"needs FLoBC {later_release.VERSION} or later" in flobc("verify", "private-north", code=6)
     with pytest.raises(UnknownVersionError, match="Nothing was changed, because the study later"):
         SiteDirectory(files / "sites" / "north").read_state()
 

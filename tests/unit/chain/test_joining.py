@@ -86,7 +86,7 @@ def test_invalid_who_may_not_ask_is_told_why(tmp_path: Path) -> None:
     for genesis, sentence in (
         (build_genesis(), "is not on its allowlist"),
         (INVITE, "needs an invitation"),
-        (replace(INVITE, validators=(NEWCOMER.public_key,)), "is a validator of this chain"),
+        (replace(INVITE, validators=(NEWCOMER.public_key,), names={}), "is a validator of this chain"),
     ):
         join = find_join(genesis, NEWCOMER, "joiner", None)
         assert join is not None

@@ -9,14 +9,17 @@ import pytest
 
 from flobc import run
 from flobc.chain.annotations import Annotations
+from flobc.chain.invitations import build_join
 from flobc.chain.node_names import read_names
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import UsageError
 from flobc.explorer.state import Explorer
 from flobc.ops.local.system import ensure_key
+from flobc.protocol.messages import encode_record
 from flobc.runtime.settings import ExplorerSettings, TrainerSettings, read_settings
 from tests.releases.checks import flobc
+from tests.support.dialogue import identity
 from tests.support.waiting import wait_until
 from tests.unit.explorer.test_explorer_annotations import viewing
 
@@ -50,6 +53,15 @@ def test_a_run_and_its_export_name_a_joiner_alike(joined, tmp_path):
 def test_a_damaged_state_gives_keys_and_a_warning(joined, caplog):
     with closing(open_chain(joined)) as reader, caplog.at_level(logging.WARNING):
         reader.state = lambda _: b"forged names"
+        assert read_names(reader) == reader.genesis.names
+    assert "shown by their keys" in caplog.text
+
+
+def test_a_log_that_no_block_certifies_gives_no_name(joined, caplog):
+    with closing(open_chain(joined)) as reader, caplog.at_level(logging.WARNING):
+        squatter = build_join(reader.genesis, identity("squatter"), "trainer-2", None)
+        records = [encode_record(squatter), *reader.records()]
+        reader.records = lambda: iter(records)
         assert read_names(reader) == reader.genesis.names
     assert "shown by their keys" in caplog.text
 

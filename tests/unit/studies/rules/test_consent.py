@@ -98,7 +98,7 @@ def test_two_studies_run_at_once_and_a_third_gets_the_freed_slot():
     started = [sites.conclude(name, 0).started for name in "ab"]
     assert all(list_running(state) == started for state in sites.states.values())
     assert [study.validator_addresses["south"] for study in started] == ["south:7000", "south:7001"]
-    assert started[0].names.keys().isdisjoint(started[1].names)
+    assert started[0].genesis.names.keys().isdisjoint(started[1].genesis.names)
     sites.states["south"] = settle(sites.states["south"], Status(started[0].proposed.id, "finished"), 10)
     sites.step()
     assert decode_body(Consent, sites.board.find_study("c").consents["south"]).slot == 0
