@@ -85,7 +85,7 @@ class RecordingSites(Sites):
 @pytest.fixture
 def upgraded(monkeypatch) -> RecordingSites:
     """Sites that have started a private study, and then got a release with the next protocol version."""
-    sites = RecordingSites("epsilon: 10, approve: [{code: none}]")
+    sites = RecordingSites("epsilon: 10, validation: /public, approve: [{code: none}]")
     sites.propose(build_proposal("relapse", noise=8_000_000, min_validators=1), approving=NAMES)
     sites.conclude()
     monkeypatch.setattr(versions, "PROTOCOL_VERSION", versions.PROTOCOL_VERSION + 1)
