@@ -155,16 +155,21 @@ class Notice:
     sentences: str
 
     def list_names(self, annotations: Annotations) -> list[str]:
-        """Return the parties' names, or else the beginnings of their keys."""
-        return [annotations.names.get(key, f"trainer {short_id(key)}") for key in self.parties]
+        """Return the parties' names. A site's label from the data follows in brackets, if it could not be the name."""
+        labels = {site.trainer: site.name for site in annotations.sites}
+        names = []
+        for key in self.parties:
+            name = annotations.names.get(key) or labels.get(key, f"trainer {short_id(key)}")
+            names.append(name if labels.get(key, name) == name else f"{name} ({labels[key]})")
+        return names
 
     def describe(self, annotations: Annotations) -> str:
         """Return the text for people, with the evidence."""
         names = self.list_names(annotations)
         # Options take a site's label as the data spells it, or a trainer's number.
-        sites = {site.trainer: site.name for site in annotations.sites}
-        options = (sites.get(key, name) for key, name in zip(self.parties, names, strict=True))
-        value = shlex.quote(",".join(re.sub(r"^trainer-(?=\d+$)", "", option) for option in options))
+        labels = {site.trainer: site.name for site in annotations.sites}
+        options = (labels.get(key, name) for key, name in zip(self.parties, names, strict=True))
+        value = shlex.quote(",".join(re.sub(r"^trainer-(\d+)(#\d+)?$", r"\1", option) for option in options))
         text = self.sentences.format(", ".join(names), value)
         return (
             f"{text} {_PLAN_ADVICE[self.cause]}" if annotations.study is None and self.cause in _PLAN_ADVICE else text

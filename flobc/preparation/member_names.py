@@ -74,9 +74,9 @@ def _name_after_sites(shards: Shards | None) -> list[str]:
 def spell_site(site: str) -> str:
     """Return a site's label from the data in the alphabet of names. The result can still be invalid.
 
-    >>> [spell_site(site) for site in ("north", "Z\u00fcrich, Ward 2", "17")]
-    ['north', 'zurich-ward-2', 'site-17']
+    >>> [spell_site(site) for site in ("north.csv", "Z\u00fcrich, Ward 2", "17")]
+    ['north.csv', 'zurich-ward-2', 'site-17']
     """
     letters = unicodedata.normalize("NFKD", site.casefold()).encode("ascii", "ignore").decode()
-    name = "-".join(re.findall(r"[a-z0-9]+", letters))
+    name = re.sub(r"[^a-z0-9.]+", "-", letters).strip(".-")
     return name if is_valid_name(name) else f"site-{name}"

@@ -158,7 +158,9 @@ class Participation:
         reason = "its key had this name before"
         if get_asked_name(name) == self._name:
             reason = "another key had that name first, or it joined without an invitation"
-        logger.warning("asked for the name %s, but the chain calls this trainer %s, because %s", self._name, name, reason)
+        logger.warning(
+            "asked for the name %s, but the chain calls this trainer %s, because %s", self._name, name, reason
+        )
         self._health_issues.clear(self._name)
         self._name = name
 

@@ -308,8 +308,13 @@ def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> 
     worst = attacked.contribution[-1]
     assert meter.values["flobc_notices", "left_out"] == 1
     assert meter.values["flobc_round_stage_seconds", "score"] == ROUNDS
-    assert meter.values["flobc_trainer_contribution", worst["key"][:8]] == pytest.approx(worst["contribution"])
-    assert meter.values["flobc_trainer_updates_total", worst["key"][:8], "rejected"] == ROUNDS - worst["used"]
+    assert meter.values["flobc_trainer_contribution", attacked.names[bytes.fromhex(worst["key"])]] == pytest.approx(
+        worst["contribution"]
+    )
+    assert (
+        meter.values["flobc_trainer_updates_total", attacked.names[bytes.fromhex(worst["key"])], "rejected"]
+        == ROUNDS - worst["used"]
+    )
 
 
 class WaitingLoop:
@@ -354,7 +359,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
         assert loop.posted.empty()
         loop.timers.pop()()
         loop.posted.get(timeout=PATIENCE_S)()
-    assert caplog.text.count("The updates of this trainer were left out") == told
+    assert caplog.text.count("about this trainer: The updates of trainer-5 were left out") == told
     assert meter.values["flobc_notices", "left_out"] == told
 
 

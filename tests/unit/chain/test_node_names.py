@@ -16,10 +16,13 @@ from flobc.chain.run_directory import load_genesis
 from flobc.errors import UsageError
 from flobc.explorer.state import Explorer
 from flobc.ops.local.system import ensure_key
+from flobc.ports.telemetry import SILENCE
 from flobc.protocol.messages import encode_record
+from flobc.runtime.health_issues import HealthIssues
+from flobc.runtime.participation_monitor import Participation
 from flobc.runtime.settings import ExplorerSettings, TrainerSettings, read_settings
 from tests.releases.checks import flobc
-from tests.support.dialogue import identity
+from tests.support.dialogue import Chain, build_params, identity
 from tests.support.waiting import wait_until
 from tests.unit.explorer.test_explorer_annotations import viewing
 
@@ -125,3 +128,18 @@ def test_an_experiment_marks_all_trainers_of_a_process(monkeypatch):
         monkeypatch.setenv("FLOBC_EXPERIMENT", text)
         with pytest.raises(UsageError, match="FLOBC_EXPERIMENT"):
             read_settings(ExplorerSettings, **needed)
+
+
+def test_a_trainer_that_has_lost_its_key_says_once_what_it_is_called(caplog):
+    """CHAIN-51."""
+    chain = Chain(params=build_params(mode="invite"))
+    secret = identity("invitation")
+    monitors = []
+    for who in (identity("first volume"), identity("second volume")):
+        chain.join(who, chain.invite(secret, max_joins=2), secret, "pod-3")
+        monitors.append(Participation("pod-3", who.public_key, HealthIssues(SILENCE), scheduler=None))
+
+    for monitor in monitors * 2:
+        monitor.on_block(chain.state)
+    (message,) = caplog.messages
+    assert message.startswith("asked for the name pod-3, but the chain calls this trainer pod-3#2, because another key")

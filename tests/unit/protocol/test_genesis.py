@@ -82,7 +82,7 @@ def test_invalid_admission():
         with pytest.raises(UsageError, match=sentence):
             validate_genesis(replace(invite, params=replace(invite.params, admission=changed)))
     with pytest.raises(UsageError, match="admit nobody"):
-        validate_genesis(replace(GENESIS, trainers=()))
+        validate_genesis(replace(GENESIS, trainers=(), names={}))
     validate_genesis(build_genesis(trainers=0, params=build_params(mode="open")))
     assert admission.operator == OPERATOR.public_key
 
