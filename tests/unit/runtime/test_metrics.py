@@ -165,7 +165,7 @@ def test_another_model_than_the_quorums_is_a_mismatch(say: Callable[[Chain], byt
     if late is not None:
         follower.take(late)
     actual = follower.catch_up()
-    assert actual["flobc_ready_mismatches_total", (("validator", "3"),)] == 1
+    assert actual["flobc_ready_mismatches_total", (("validator", "validator-3"),)] == 1
     assert add_up(actual, "flobc_ready_mismatches_total") == 1
 
 
@@ -201,8 +201,10 @@ def test_what_validators_find_of_the_model_is_told_one_by_one() -> None:
     chain.report(2, loss=500_000, metric=900_000)
     chain.play_round()
     actual = follower.catch_up()
-    assert actual["flobc_validator_loss", (("validator", "0"),)] == 2
-    assert actual["flobc_validator_metric", (("metric", "accuracy"), ("validator", "2"))] == pytest.approx(0.9)
+    assert actual["flobc_validator_loss", (("validator", "validator-0"),)] == 2
+    assert actual["flobc_validator_metric", (("metric", "accuracy"), ("validator", "validator-2"))] == pytest.approx(
+        0.9
+    )
 
 
 def test_scores_weights_and_trust_are_told_as_shares() -> None:

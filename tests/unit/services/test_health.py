@@ -26,7 +26,6 @@ from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.preparation.data_shards import find_nonfinite_training_value, load_training_shards
 from flobc.preparation.genesis_builder import prepare_chain
-from flobc.protocol.identity import short_id
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
@@ -225,9 +224,8 @@ def ask_doctor(chain: Chain) -> Iterator[CheckResult]:
 def test_the_doctor_sees_in_the_chain_who_is_missing(chain: Chain) -> None:
     trainers, validators = ask_doctor(chain)
     assert trainers.level == "warning"
-    assert short_id(chain.trainers[ABSENT].public_key) in trainers.message
-    silent = short_id(chain.validators[3].public_key)
-    assert validators.message == f"3 of 4 voted in the last 20 blocks; see the logs of {silent}."
+    assert trainers.message.endswith(f"see the logs of trainer-{ABSENT}.")
+    assert validators.message == "3 of 4 voted in the last 20 blocks; see the logs of validator-3."
 
 
 def test_the_doctor_does_not_count_a_trainer_of_a_young_chain_that_sent_nothing() -> None:

@@ -191,4 +191,5 @@ def test_no_other_record_makes_the_board_grow_without_end():
     require_ignored(sites.board, encode(sign("west", Status(study, "declined", "x" * 10_000))), "invalid", "too long")
     later = sign("west", build_proposal("later", genesis=replace(GENESIS, version=GENESIS.version + 1)))
     sites.publish(later)
+    sites.publish(sign("west", Status(later.digest, "running")))  # only a site's first one is noted
     assert apply_record(sites.board, encode(sign("west", Status(later.digest, "failed")))) == sites.board

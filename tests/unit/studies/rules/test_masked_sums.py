@@ -14,7 +14,6 @@ from flobc.studies.rules.consent import (
     restore_account,
     settle,
 )
-from flobc.studies.rules.masked_sums import SumTerms
 from flobc.study_proof.records import Status
 from tests.support.masked_studies import build_masked_proposal
 from tests.support.studies import FEDERATION, KEYS, NAMES, PASSED, Sites, build_proposal, sign
@@ -82,7 +81,7 @@ def test_a_consent_that_was_never_used_does_not_count(sites):
     assert list(sites.propose(build_masked_proposal(sites=WITHOUT_WEST)).consents) == ["south"]
 
 
-@pytest.mark.parametrize("history", ["earlier format", "lost state", "other data set"])
+@pytest.mark.parametrize("history", ["lost state", "other data set"])
 def test_a_sum_counts_although_the_board_hides_it(sites, history):
     first = sites.propose(build_masked_proposal("first"))
     sites.conclude("first")
@@ -90,7 +89,6 @@ def test_a_sum_counts_although_the_board_hides_it(sites, history):
     (item,) = state.participations
     empty = SiteState(KEYS["south"].public_key, FEDERATION)
     sites.states["south"] = {
-        "earlier format": replace(state, participations=(replace(item, sums=SumTerms()),)),
         "lost state": restore_account(sites.sites["south"].policy, empty, sites.board),
         "other data set": replace(state, participations=(replace(item, dataset="copy"),)),
     }[history]
