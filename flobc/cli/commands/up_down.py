@@ -104,7 +104,7 @@ def up(
         require_same(root, given, ledgers, together, keep_blocks, forget_updates=forget_updates, slowdowns=slowdowns)
         mark_own(root)
     else:
-        create_system(root, *resolve(given, purpose="system"), ledgers or 1, slowdowns)
+        create_system(root, *resolve(given, purpose="system"), ledgers or 1, slowdowns=slowdowns)
     try:
         plan = start_system(
             root,

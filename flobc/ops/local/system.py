@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import json
 import logging
 import os
 from collections.abc import Callable, Sequence
@@ -31,7 +30,6 @@ from flobc.adapters.grpc import is_serving
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
-    NAMES,
     SHARDS_FILE,
     VALIDATORS,
     SystemPlan,
@@ -54,6 +52,7 @@ from flobc.chain.run_directory import (
     validate_room_for_system,
 )
 from flobc.config.attack_notation import choose_attackers, choose_slowdowns, split_share
+from flobc.config.process_names import INDEX
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import FlobcError, UsageError
@@ -67,6 +66,7 @@ from flobc.ops.local.launcher import HOST, Launch, start_together, stop_processe
 from flobc.ops.local.redis import start_redis
 from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain, state_budget
+from flobc.preparation.member_names import NO_NAMES, GivenNames
 from flobc.preparation.run_sites import list_sites, name_sites
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
@@ -74,7 +74,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.params import list_plugin_rules
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.attacks.registry import build_attacks, parse_service_attack
-from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
+from flobc.runtime.settings import FILE_PREFIX
 from flobc.text.formatting import show_count
 
 logger = logging.getLogger(__name__)
@@ -92,7 +92,12 @@ Say = Callable[[str], None]
 
 
 def create_system(
-    root: Path, settings: ResolvedSettings, task: Task, ledgers: int, slowdowns: Sequence[str] = ()
+    root: Path,
+    settings: ResolvedSettings,
+    task: Task,
+    ledgers: int,
+    names: GivenNames = NO_NAMES,
+    slowdowns: Sequence[str] = (),
 ) -> None:
     """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings.
 
@@ -127,7 +132,7 @@ def create_system(
 
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
-    prepared = prepare_chain(settings, task, (trainers, validators), shards)
+    prepared = prepare_chain(settings, task, (trainers, validators), shards, names)
     save_sites(root, () if shards is None else list_sites(prepared, shards))
     if shards is not None and (sizes := shards.count_examples()) is not None:
         write_atomically(root / SHARDS_FILE, [json.dumps(sizes).encode()])
@@ -178,7 +183,6 @@ def start_system(
         _find_experiment(root, settings, plan)  # a plan with a wrong slowdown could never start
         save_plan(root, plan)
     plan = load_plan(root)
-    save_names(root, plan)
     say("Kafka ...")
     kafka = ensure_server(get_server(root, "kafka"), lambda port: start_kafka(root / "kafka", port).address, plan.kafka)
     say("Redis ...")
@@ -202,13 +206,6 @@ def start_system(
     start_nodes(root, settings, plan, plan.list_nodes())
     _wait_until_ready(root, plan)
     return plan
-
-
-def save_names(root: Path, plan: SystemPlan) -> None:
-    """Write the names of the trainers that have a key, for web pages and reports, which must not read secret keys."""
-    paths = {index: root / "nodes" / f"trainer-{index}" / "key" for index in range(plan.trainers)}
-    names = {load_key_file(path).public_key.hex(): f"trainer {at}" for at, path in paths.items() if path.exists()}
-    write_atomically(root / NAMES, [json.dumps(names, indent=2).encode()])
 
 
 def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes: Sequence[tuple[str, int]]) -> None:
@@ -338,7 +335,7 @@ def _build_environment(
     validators = f"{FILE_PREFIX}{root / VALIDATORS}"
     if role == "explorer":
         environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}
-        environment |= {"NAMES": str(root / NAMES), "ROUNDS": str(plan.rounds)}
+        environment["ROUNDS"] = str(plan.rounds)
         if (root / SITE_NODES).exists():
             environment["SITES"] = str(root / SITE_NODES)
     elif role == "ledger":
@@ -369,7 +366,7 @@ def _build_environment(
         if (root / INVITATION).is_file():
             environment["INVITATION"] = str(root / INVITATION)
         if plan.trainers_per_process > 1:
-            environment["KEY"] = str(root / "nodes" / f"trainer-{KEY_INDEX}" / "key")
+            environment["KEY"] = str(root / "nodes" / f"trainer-{INDEX}" / "key")
             environment["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
     if plan.traces and role != "explorer":
         environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")
