@@ -11,4 +11,3 @@ system:
   task: synthetic:parameters=1000,training_ms=300,scoring_ms=50
   sync: bsp
   round_timeout: 10s
-  max_regression: 0%

@@ -13,4 +13,3 @@ system:
   task: synthetic:parameters=5000,training_ms=1000,scoring_ms=150
   sync: bsp
   round_timeout: 20s
-  max_regression: 0%  # otherwise rounds repeat their scoring once the model has converged

@@ -1,10 +1,12 @@
-# The steps of ratio.yaml for a Helm release or a running system, which keeps its own task and rules.
-name: More trainers, then more validators
+# More trainers, then fewer validators, for a Helm release or a running system, which keeps its own task.
+# The warm-ups and measurements take 6 minutes. Only one step has fewer validators than `make up`, because a validator
+# that returns must first read all blocks that it has missed.
+name: More trainers, then fewer validators
 steps:
-  - {trainers: 2, validators: 1}
-  - {trainers: 4, validators: 1}
-  - {trainers: 6, validators: 1}
+  - {trainers: 2, validators: 4}
+  - {trainers: 4, validators: 4}
   - {trainers: 6, validators: 4}
-repeats: 4
-warm_up: {rounds: 2}
-measure: {seconds: 30}
+  - {trainers: 6, validators: 1}
+repeats: 3
+warm_up: {seconds: 5}
+measure: {seconds: 25}

@@ -39,7 +39,7 @@ VALUES = {
     "explorer": {"enabled": False},
     "chain": {
         "task": "synthetic:parameters=1000,training_ms=300,scoring_ms=50",
-        "options": ["--sync", "bsp", "--round-timeout", "30s", "--max-regression", "0%"],
+        "options": ["--sync", "bsp", "--round-timeout", "30s"],
     },
 }
 NEWCOMERS_PLAN = f"""\
@@ -105,11 +105,15 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(
     chain = release.verify()["chain"]
     out = tmp_path / "report"
     steps = run_plan(release, PLAN, out, "--chart", str(CHART))
-    assert "may miss phases" not in capsys.readouterr().err
-    assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (2, 2), (2, 2), (1, 1)]
+    printed = capsys.readouterr()
+    assert "may miss phases" not in printed.err
+    assert "rules are not those of block" not in printed.err, "the backstop is on again"
+    assert "The steps did comparable work" in printed.out
+    assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (1, 1), (2, 2), (2, 2)]
     for each in steps:
         assert each["decided"] >= 3
-        assert each["deadlines"] == 0
+        assert each["deadlines"] == each["shortened"] == 0
+        assert each["settings"].endswith("backstop off")
         assert f"and {each['validators']} validator" in each["blocks"]
         assert all(each["busy_share"][role] > 0 for role in ("trainer", "validator"))
         assert "verified" in each["checks"]["chain"]
@@ -121,7 +125,7 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(
     assert (out / "report.md").read_text().splitlines()[-1].startswith("At 2:2, ")
     assert (out / "throughput.png").is_file()
     verified = release.verify()
-    assert (verified["chain"], len(verified["reconfigurations"])) == (chain, 2)
+    assert (verified["chain"], len(verified["reconfigurations"])) == (chain, 4), "validators and backstop, and back"
     assert (release.get_replicas("trainer"), release.get_replicas("validator")) == (BEFORE, 1)
     release.wait_for_pods("trainer", BEFORE)
     release.wait_for_blocks()

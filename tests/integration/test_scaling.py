@@ -9,6 +9,7 @@ import re
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.local_system_directory import load_plan
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.ops.load_test.calibration import fit_costs
 from flobc.ops.load_test.measurement import MEASUREMENTS, load_measurements
@@ -112,15 +114,17 @@ def test_a_load_test_and_its_going_on(
     data = json.loads(capsys.readouterr().out)
     assert [point["ratio"] for point in data["points"]] == ["1:1", "2:2"]
     assert data["conclusion"].startswith("At 2:2, ")
+    assert data["comparable"]
+    assert data["time_spent_s"]["measurements"] > 0
     lines = (out / MEASUREMENTS).read_text().splitlines()
     members = [re.findall(r"chain (\w+), with (\d) trainers? and (\d) ", line)[0] for line in lines]
-    assert members == [(members[0][0], count, count) for count in "1221"]
+    assert members == [(members[0][0], count, count) for count in "2211"]
     for line in map(json.loads, lines):
         assert len(line["round_s"]) >= 3
         assert line["decided"] == len(line["round_s"]) * line["trainers"]
         assert min(line["round_s"]) >= 0.2 + 0.02 * line["trainers"]
         assert " 0 lost" in line["checks"]["updates"]
-        assert line["passes"] >= len(line["round_s"])
+        assert (line["passes"], line["shortened"]) == (len(line["round_s"]), 0)
         assert all(line["busy_share"][role] > 0 for role in ("trainer", "validator"))
         assert line["cores"]["trainer"] > 0
         assert line["settings"].startswith("task synthetic")
@@ -134,11 +138,18 @@ def test_a_load_test_and_its_going_on(
     assert {path.name for path in out.glob("*.png")} == {"rounds.png", "throughput.png"}
 
 
+def read_max_regression(system: WholeSystem) -> int:
+    with closing(open_chain(system.root)) as reader:
+        return reader.find_configuration().params.scoring.max_regression_ppm
+
+
 def test_an_interrupted_load_test_leaves_a_system_as_it_was(tmp_path: Path) -> None:
     plan, out = tmp_path / "plan.yaml", tmp_path / "out"
     plan.write_text(PLAN.replace("measure: {rounds: 3}", "measure: {seconds: 600}"))
     with whole_system(tmp_path / "chain", OPTIONS, ledgers=1) as system:
         system.wait_for_blocks(1)
+        max_regression_ppm = read_max_regression(system)
+        assert max_regression_ppm > 0
         command = [sys.executable, "-m", "flobc.cli.main", "ops", "load-test", str(plan), "--out", str(out)]
         run = subprocess.Popen(
             [*command, "--dir", str(system.root)],
@@ -153,8 +164,10 @@ def test_an_interrupted_load_test_leaves_a_system_as_it_was(tmp_path: Path) -> N
             said.append(line)
             if "measuring" in line:
                 assert list_running(system) == ["trainer-0"]
+                assert read_max_regression(system) == 0
                 run.send_signal(signal.SIGINT)
         assert run.wait(PATIENCE_S) == 130, said
         assert "Restoring 2 trainers ...\n" in said
         assert list_running(system) == ["trainer-0", "trainer-1"]
+        assert read_max_regression(system) == max_regression_ppm
         system.wait_for_blocks(1)

@@ -143,6 +143,7 @@ class PodForward:
         self, cluster: Cluster, namespace: str, release: str, role: str, port: int, index: int | None = None
     ) -> None:
         self._index = index
+        self._pod: str | None = None
         self._cluster = cluster
         self._namespace = namespace
         self._release = release
@@ -169,6 +170,9 @@ class PodForward:
 
     def __exit__(self, *exception: object) -> None:
         self._stopped.set()
+        # This ends the thread's wait at once. A load test closes a forward for each pod after every measurement.
+        with contextlib.suppress(OSError):
+            socket.create_connection(self._listener.getsockname(), _POLL_S).close()
         self._thread.join()
         self._listener.close()
 
@@ -178,6 +182,11 @@ class PodForward:
                 near, _ = self._listener.accept()
             except TimeoutError:
                 continue
+            if self._stopped.is_set():
+                near.close()
+                return
+            # An answer comes in several pieces. Nagle's algorithm would hold each back for a delayed ACK, up to 40 ms.
+            near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             threading.Thread(target=self._carry, args=(near,), daemon=True).start()
 
     def _carry(self, near: socket.socket) -> None:
@@ -197,7 +206,11 @@ class PodForward:
                 _drain(forward.socket(self._port))
 
     def _select_pod(self, near: socket.socket) -> str:
-        return self._list_ready()[0]
+        if self._index is None:
+            return self._list_ready()[0]
+        # A StatefulSet's pod keeps its name, and listing the pods costs more than the request that follows.
+        self._pod = self._pod or self._list_ready()[0]
+        return self._pod
 
     def _list_ready(self) -> list[str]:
         with in_our_words(f"list the pods of {self._namespace}", self._rights):

@@ -7,8 +7,10 @@ import shutil
 import statistics
 import subprocess
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from subprocess import PIPE
 from typing import Any
 
 from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, TIMEOUT_S, Cluster, in_our_words
@@ -93,6 +95,12 @@ class KubernetesScaler:
             self._cluster.apps.patch_namespaced_stateful_set_scale(
                 workload.metadata.name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
             )
+
+    def set_chain_options(self, options: Sequence[str]) -> None:
+        """Upgrade the release until the chain has these ``chain.options``. All pods stay. **Raises** UsageError."""
+        trainers = self._find("trainer").spec.replicas
+        validators = self._find("validator").spec.replicas
+        self._require_helm().set_counts(trainers, validators, "--set-json", f"chain.options={json.dumps(options)}")
 
     def is_ready(self, role: ScaledRole) -> bool:
         """Return whether exactly the desired pods exist and all are ready. **Raises** TransientError."""
@@ -232,26 +240,28 @@ class HelmRelease:
 
     def require_own_chain(self) -> None:
         """Check that an upgrade can change the chain's validators."""
-        if not self._read_values()["genesis"]["create"]:
+        if not self.read_values()["genesis"]["create"]:
             raise UsageError(
                 f"Release {self.release} takes part in a chain of several parties, who must approve other validators; "
                 "use flobc ops reconfigure."
             )
 
-    def set_counts(self, trainers: int, validators: int) -> None:
+    def set_counts(self, trainers: int, validators: int, *arguments: str) -> None:
         """Upgrade the release to these numbers of pods, and return when the chain has these validators.
 
-        The number of trainers is needed because Helm would otherwise restore the one in its values.
+        The number of trainers is needed because Helm would otherwise restore the one in its values. ``arguments``
+        are passed on to Helm.
         """
-        values = self._read_values()
+        values = self.read_values()
         counts = f"ratio={trainers}:{validators},nodes=null"
         # The chart refuses both forms together, so replicas must not be left in the values of a user who gave none.
         if any(values[role].get("replicas") is not None for role in ("trainers", "validators")):
             counts = f"trainers.replicas={trainers},validators.replicas={validators}"
         options = ("--reset-then-reuse-values", "--timeout", f"{self.timeout_s:.0f}s", "--set", counts)
-        self._run("upgrade", self.release, self.chart, *options)
+        self._run("upgrade", self.release, self.chart, *options, *arguments)
 
-    def _read_values(self) -> dict[str, Any]:
+    def read_values(self) -> dict[str, Any]:
+        """Return all values of the release, with the chart's defaults."""
         return dict(json.loads(self._run("get", "values", self.release, "--all", "--output", "json")))
 
     def _run(self, *arguments: str) -> str:
@@ -261,7 +271,15 @@ class HelmRelease:
         command = [helm, *arguments, "--namespace", self.namespace]
         for flag, given in (("--kubeconfig", self.kubeconfig), ("--kube-context", self.context)):
             command += [] if given is None else [flag, given]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise UsageError(f"helm {arguments[0]} failed: {done.stderr.strip() or done.stdout.strip()}")
-        return done.stdout
+
+        # An interrupted upgrade may stay pending, and Helm then refuses the one that restores the release. So Helm has
+        # its own session, which Ctrl-C does not reach, and an interrupted caller waits for its end.
+        with subprocess.Popen(command, stdout=PIPE, stderr=PIPE, text=True, start_new_session=True) as process:
+            try:
+                output, errors = process.communicate()
+            except KeyboardInterrupt:
+                process.communicate()
+                raise
+        if process.returncode:
+            raise UsageError(f"helm {arguments[0]} failed: {errors.strip() or output.strip()}")
+        return output

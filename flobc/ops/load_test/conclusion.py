@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import statistics
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Literal
 
 from flobc.ops.load_test.measurement import Measurement
@@ -37,9 +38,39 @@ def compute_passes(repeats: Sequence[Measurement]) -> float:
     return sum(each.passes for each in repeats) / sum(len(each.round_s) for each in repeats)
 
 
-def is_equal_work(passes: Sequence[float]) -> bool:
-    """Return whether steps with these passes per round are comparable. A model that converges needs more (JOINT-9)."""
-    return max(passes, default=0) <= (1 + EQUAL_SHARE) * min(passes, default=0)
+@dataclass(frozen=True)
+class Work:
+    """What the rounds of a step did besides training: their mean ``passes``, and the share with a shortened step."""
+
+    passes: float
+    shortened_share: float
+
+
+def compute_work(repeats: Sequence[Measurement]) -> Work:
+    """Return the work of the rounds of these measurements."""
+    rounds = sum(len(each.round_s) for each in repeats)
+    return Work(compute_passes(repeats), sum(each.shortened for each in repeats) / rounds)
+
+
+def is_equal_work(works: Sequence[Work]) -> bool:
+    """Return whether steps are comparable. The backstop adds passes, and a cancelled step saves work (JOINT-9)."""
+    passes = [work.passes for work in works] or [0]
+    shares = [work.shortened_share for work in works] or [0]
+    return max(passes) <= (1 + EQUAL_SHARE) * min(passes) and max(shares) - min(shares) <= EQUAL_SHARE
+
+
+def describe_work(works: Sequence[Work]) -> str:
+    """Say whether steps are comparable, and what shows it."""
+    passes = _show_range([f"{passes:.2g}" for passes in sorted(work.passes for work in works)])
+    shares = _show_range([f"{share:.0%}" for share in sorted(work.shortened_share for work in works)])
+    evidence = f"scoring passes per round: {passes}; rounds in which the backstop acted: {shares}"
+    if is_equal_work(works):
+        return f"The steps did comparable work ({evidence})."
+    return f"The steps are not comparable ({evidence}). Measure a chain with --max-regression 0%."
+
+
+def _show_range(ordered: Sequence[str]) -> str:
+    return ordered[0] if ordered[0] == ordered[-1] else f"{ordered[0]} to {ordered[-1]}"
 
 
 def find_limit(repeats: Sequence[Measurement], max_machine_share: float) -> Limit:
@@ -89,7 +120,7 @@ def describe_conclusion(measurements: Sequence[Measurement], max_machine_share: 
 def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> str:
     subject = f"For {show_count(trainers, 'trainer')}"
     rule = "Every validator scores every update, so more do not share the work; run 4 to tolerate a faulty one."
-    if len(steps) < 2 or not is_equal_work([compute_passes(repeats) for repeats in steps.values()]):
+    if len(steps) < 2 or not is_equal_work([compute_work(repeats) for repeats in steps.values()]):
         return f"{rule} {subject}, their effect on the speed is not measured, because no two steps are comparable."
     few = min(steps)
     many = max(steps)
@@ -113,7 +144,7 @@ def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> 
 def _estimate_change(few: Sequence[Measurement], many: Sequence[Measurement]) -> Estimate | None:
     """Return the relative change of the throughput.
 
-    Pairs come from one repeat, because a chain changes as it trains.
+    Each repeat of one step is paired with that of the other, so the pairs are independent.
     """
     base = {each.repeat: each.updates_per_s for each in few if each.decided}
     changes = [each.updates_per_s / base[each.repeat] - 1 for each in many if each.repeat in base]

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from flobc.chain.readers import ChainReader
 from flobc.errors import FlobcError, TransientError, VerificationError
 from flobc.ports.topics import Topic
-from flobc.protocol.blocks import Block, Closing, compute_header_digest
+from flobc.protocol.blocks import Backstop, Block, Closing, compute_header_digest
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import (
@@ -30,7 +30,7 @@ from flobc.protocol.messages import (
     verify_header,
     verify_message,
 )
-from flobc.protocol.sync_schemes import is_base_allowed
+from flobc.protocol.sync_schemes import SyncParams, is_base_allowed
 
 logger = logging.getLogger(__name__)
 
@@ -71,11 +71,12 @@ class Published:
 
 
 class DecisionLog:
-    """Records the decisions of all blocks. **Raises** VerificationError when two blocks decide the same update."""
+    """Records the decisions of the blocks after ``height``. ``params`` are those in force at that height."""
 
-    def __init__(self, genesis: Genesis) -> None:
-        self.params = genesis.params.sync
-        self.height = 0
+    def __init__(self, genesis: Genesis, height: int = 0, params: SyncParams | None = None) -> None:
+        self.params = params or genesis.params.sync
+        self.height = height
+        self._shortened: set[int] = set()
         self._closings: dict[int, Closing] = {}
         self._passes: dict[int, int] = {}
         self._decided: dict[bytes, int] = {}
@@ -84,7 +85,7 @@ class DecisionLog:
         self._accepted: dict[int, list[bytes]] = {}
 
     def add(self, block: Block) -> None:
-        """Add the next block, with its body."""
+        """Add the next block, with its body. **Raises** VerificationError if it decides an update again."""
         for decision in block.body.decisions:
             before = self._decided.setdefault(decision.update, block.height)
             if before != block.height:
@@ -97,6 +98,8 @@ class DecisionLog:
         if len(set(updates)) != len(updates):
             raise VerificationError(block.height, "ROUND-12", "it decides an update twice")
         self._passes[block.height] = len(block.body.passes)
+        if block.header.backstop is not Backstop.NONE:
+            self._shortened.add(block.height)
         self._closings[block.height] = block.header.closing
         self._trainers[block.height] = frozenset(decision.trainer for decision in block.body.decisions)
         self._accepted[block.height] = [decision.trainer for decision in block.accepted]
@@ -125,6 +128,10 @@ class DecisionLog:
     def count_passes(self, first: int, last: int) -> int:
         """Return the number of passes of joint scoring in the blocks from ``first`` to ``last``."""
         return sum(self._passes.get(height, 0) for height in range(first, last + 1))
+
+    def count_shortened(self, first: int, last: int) -> int:
+        """Return in how many of the blocks from ``first`` to ``last`` the backstop shortened or cancelled the step."""
+        return len(self._shortened.intersection(range(first, last + 1)))
 
     def count_deadlines(self, first: int, last: int) -> int:
         """Return how many of the blocks from ``first`` to ``last`` were closed by their deadline."""

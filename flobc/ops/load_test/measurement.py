@@ -1,7 +1,7 @@
 """Measures the steps of a load test, one after the other, on one site.
 
 Each step scales the system, waits until all trainers contribute, warms up, and measures for the planned time. Then it
-verifies that the chain is intact and no update was lost. Trainers stop only before the last step is verified.
+verifies that the new blocks are intact and no update was lost. Trainers stop only before the last step is verified.
 """
 
 from __future__ import annotations
@@ -21,20 +21,29 @@ from flobc.adapters.filesystem.atomic_files import read_regular, write_atomicall
 from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
+from flobc.adapters.prometheus.metric_definitions import Phase
 from flobc.chain.readers.remote_ledgers import LedgerReader
-from flobc.chain.verification import verify_chain
-from flobc.errors import DataError, TransientError, UsageError, VerificationError
-from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockArrivals, DecisionLog, DeliveryCheck, DeliveryStatus
+from flobc.errors import UsageError, VerificationError
+from flobc.ops.load_test.backstop import has_backstop
+from flobc.ops.load_test.block_verifier import BlockVerifier
+from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockArrivals, DeliveryCheck, DeliveryStatus
 from flobc.ops.load_test.local_scaler import scale
-from flobc.ops.load_test.node_metrics import Announce, announcing, compute_busy_share, read_busy, read_min_interval
+from flobc.ops.load_test.node_metrics import (
+    Announce,
+    BusyReadings,
+    announcing,
+    compute_busy_share,
+    read_busy,
+    read_min_interval,
+)
 from flobc.ops.load_test.plan import LoadPlan, LoadStep, Window
-from flobc.ops.load_test.targets import LoadTarget
+from flobc.ops.load_test.targets import LoadTarget, read_step
+from flobc.ops.load_test.timetable import Activity, Timetable, find_scaling
 from flobc.ops.local.system import Say
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import ScaledRole, Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import SyncParams
@@ -62,6 +71,7 @@ class Measurement:
     - ``deadlines``: number of measured rounds that waited until their deadline.
     - ``busy_share``: share of the time in which the busiest node of a role computed, for roles where it is known.
     - ``passes``: number of passes of joint scoring in the measured blocks.
+    - ``shortened``: number of measured rounds in which the backstop shortened or cancelled the step.
     - ``blocks``: which blocks of which chain were measured, and with how many members, read from the chain.
     - ``min_interval_s``: the shortest round that the trainers allow, or None if unknown.
     - ``joining_blocks``: how many blocks after they were ready all trainers had taken part; None if none was added.
@@ -83,6 +93,7 @@ class Measurement:
     deadlines: int = 0
     busy_share: Mapping[str, float] = field(default_factory=dict)
     passes: int = 0
+    shortened: int = 0
     blocks: str = ""
     min_interval_s: float | None = None
     joining_blocks: int | None = None
@@ -168,10 +179,14 @@ CAUGHT_UP_BLOCKS = 3
 """Before a step is measured, this many new blocks together must contain updates of exactly the step's trainers."""
 MIN_ROUNDS = 2
 DELIVERY_CHECK_S = 60.0
+EARLIER_BLOCKS = 16
+"""Blocks from before the test that are read too. They say which of its first updates were awaited or overtaken."""
 
 
 @contextmanager
-def open_bench(site: LoadTarget, plan: LoadPlan, say: Say) -> Iterator[StepRunner]:
+def open_bench(
+    site: LoadTarget, genesis: Genesis, plan: LoadPlan, timetable: Timetable, say: Say
+) -> Iterator[StepRunner]:
     """Context manager: connect to a site, follow its chain, and yield the ``StepRunner`` that measures steps.
 
     **Raises** TransientError, DataError.
@@ -179,16 +194,34 @@ def open_bench(site: LoadTarget, plan: LoadPlan, say: Say) -> Iterator[StepRunne
     tls = find_tls()
     with ExitStack() as stack:
         ledger = stack.enter_context(closing(LedgerClient(site.ledgers, tls)))
-        genesis = ledger.get_genesis()
-        if genesis is None:
-            raise DataError(f"The ledgers at {', '.join(site.ledgers)} have no genesis; use other ledgers.")
-        watch = stack.enter_context(BlockArrivals(LedgerReader(site.ledgers, tls, genesis)))
+        reader = LedgerReader(site.ledgers, tls, genesis)
+        watch = stack.enter_context(BlockArrivals(reader))
+        start = 0 if site.is_new else max(0 if reader.first == 1 else reader.first, reader.height - EARLIER_BLOCKS)
+        verifier = stack.enter_context(BlockVerifier(genesis, ledger, start, lambda: watch.height))
+
         delivery = None
         if site.kafka is not None:
             topic = KafkaTopic(site.kafka, get_topic_names(genesis)[1])
             delivery = stack.enter_context(DeliveryCheck(topic, lambda: watch.height, from_start=site.is_new))
         announce = stack.enter_context(announcing(site.open_metrics, say))
-        yield StepRunner(site, plan, say, announce, ledger, genesis, watch, delivery)
+        yield StepRunner(site, plan, say, announce, timetable, genesis, ChainObservers(watch, verifier, delivery))
+
+
+@dataclass(frozen=True)
+class ChainObservers:
+    """What follows the chain during a load test. ``delivery`` is None if Kafka cannot be reached."""
+
+    watch: BlockArrivals
+    verifier: BlockVerifier
+    delivery: DeliveryCheck | None
+
+
+@dataclass(frozen=True)
+class _Readings:
+    """The counters of the nodes and of the machines at one time."""
+
+    busy: Mapping[ScaledRole, BusyReadings]
+    usage: Usage
 
 
 class StepRunner:
@@ -200,20 +233,20 @@ class StepRunner:
         plan: LoadPlan,
         say: Say,
         announce: Announce,
-        ledger: LedgerClient,
+        timetable: Timetable,
         genesis: Genesis,
-        watch: BlockArrivals,
-        delivery: DeliveryCheck | None,
+        observers: ChainObservers,
     ) -> None:
         self._site = site
         self._plan = plan
         self._say = say
         self._announce = announce
+        self._timetable = timetable
         self._genesis = genesis
-        self._ledger = ledger
-        self._watch = watch
-        self._delivery_check = delivery
-        self._book = DecisionLog(genesis)
+        self._watch = observers.watch
+        self._verifier = observers.verifier
+        self._delivery_check = observers.delivery
+        self._book = observers.verifier.decisions
         self._silence_s = plan.ready_timeout_s + genesis.params.sync.round_timeout_ms / 1000
 
     def measure(self, step: LoadStep, repeat: int, *, drain: bool) -> Measurement:
@@ -222,55 +255,77 @@ class StepRunner:
         **Raises** VerificationError when an invariant is violated, TransientError when the chain stalls.
         """
         counts: dict[ScaledRole, int] = {"trainer": step.trainers, "validator": step.validators}
-        self._announce(step, "scale")
         joining_blocks = self._scale(step, counts)
+
         with ExitStack() as stack:
             nodes = {role: stack.enter_context(self._site.open_metrics(role, count)) for role, count in counts.items()}
-            self._announce(step, "warm-up")
-            self._say(f"{step.name}: warming up ...")
+            self._begin(step, "warm-up", Activity.WARM_UP, "warming up")
             self._pass(self._plan.warm_up)
-            self._announce(step, "measure")
-            self._say(f"{step.name}: measuring ...")
+
             # Both readings follow a block, so they cover whole rounds.
-            busy = {role: read_busy(nodes[role], self._say) for role in nodes}
-            before = self._site.meter.read()
+            self._timetable.begin(Activity.READ_METRICS)
+            stack.enter_context(self._verifier.pausing())
+            before = self._read_counters(nodes)
+            self._begin(step, "measure", Activity.MEASURE, "measuring")
             blocks = self._pass(self._plan.measure)
-            shares = {role: compute_busy_share(busy[role], read_busy(nodes[role], self._say)) for role in nodes}
-            after = self._site.meter.read()
+            self._timetable.begin(Activity.READ_METRICS)
+            after = self._read_counters(nodes)
             min_interval_s = read_min_interval(nodes["trainer"])
-            self._announce(step, "drain" if drain else "check")
-        if drain:
-            self._say(f"{step.name}: draining ...")
-            scale(self._site.scaler, {"trainer": 0}, self._plan.ready_timeout_s)
-            self._watch.wait_for_silence(self._plan.drain.quiet_s, self._plan.drain.timeout_s)
-            self._announce(step, "check")
-        known: dict[str, float] = {role: share for role, share in shares.items() if share is not None}
-        measured = self._summarise(step, repeat, blocks, (before, after), known, min_interval_s, self._check())
-        return dataclasses.replace(measured, joining_blocks=joining_blocks)
+
+            if drain:
+                self._drain(step)
+            self._begin(step, "check", Activity.CHECK, "checking blocks and updates")
+            checks = self._check()
+        measured = self._summarise(step, repeat, blocks, before, after)
+        return dataclasses.replace(
+            measured, checks=checks, min_interval_s=min_interval_s, joining_blocks=joining_blocks
+        )
+
+    def _begin(self, step: LoadStep, phase: Phase, activity: Activity, description: str) -> None:
+        self._announce(step, phase)
+        self._timetable.begin(activity, f"{step.name}: {description}")
+
+    def _read_counters(self, nodes: Mapping[ScaledRole, Sequence[str]]) -> _Readings:
+        busy = {role: read_busy(addresses, self._say) for role, addresses in nodes.items()}
+        return _Readings(busy, self._site.meter.read())
 
     def _scale(self, step: LoadStep, counts: Mapping[ScaledRole, int]) -> int | None:
         """Set the numbers of nodes, wait until all trainers take part, and return ``Measurement.joining_blocks``."""
-        adds_trainers = self._site.scaler.get_replicas("trainer") < step.trainers
+        present = read_step(self._site.scaler)
         first = self._watch.height + 1
+        if (scaling := find_scaling(present, step)) is not None:
+            self._begin(step, "scale", scaling, f"scaling from {present.name}")
         scale(self._site.scaler, counts, self._plan.ready_timeout_s)
+
         ready = self._watch.height
+        self._begin(step, "scale", Activity.AWAIT_UPDATES, "waiting for all trainers to take part")
         self._catch_up(step)
+        adds_trainers = present.trainers < step.trainers
         return self._book.count_joining_blocks(first, ready, step.trainers) if adds_trainers else None
 
     def _catch_up(self, step: LoadStep) -> None:
         """Wait until the newest blocks contain updates of all trainers."""
-        self._say(f"{step.name}: waiting for all trainers to take part ...")
 
         def is_so(blocks: Sequence[AnnouncedBlock]) -> bool:
             if not blocks:
                 return False
-            self._read_blocks(blocks[-1].height)
-            return len(self._book.list_trainers(self._book.height - CAUGHT_UP_BLOCKS + 1, self._book.height)) == (
-                step.trainers
-            )
+            last = blocks[-1].height
+            self._verifier.catch_up(last)
+            # After the backstop is turned off, steps need a few rounds to grow to their full length (JOINT-9).
+            if self._book.count_shortened(last, last) and not has_backstop(
+                self._verifier.get_configuration(last).params
+            ):
+                return False
+            return len(self._book.list_trainers(last - CAUGHT_UP_BLOCKS + 1, last)) == step.trainers
 
         what = f"updates of exactly {show_count(step.trainers, 'trainer')}"
         self._watch.wait(is_so, what, self._silence_s, self._plan.ready_timeout_s)
+
+    def _drain(self, step: LoadStep) -> None:
+        self._begin(step, "drain", Activity.REMOVE_TRAINERS, "stopping the trainers")
+        scale(self._site.scaler, {"trainer": 0}, self._plan.ready_timeout_s)
+        self._begin(step, "drain", Activity.DRAIN, "draining")
+        self._watch.wait_for_silence(self._plan.drain.quiet_s, self._plan.drain.timeout_s)
 
     def _pass(self, window: Window) -> tuple[AnnouncedBlock, ...]:
         """Wait until a phase of a step is over, and return its blocks. A phase starts and ends with a block."""
@@ -285,23 +340,14 @@ class StepRunner:
         self._watch.wait(is_so, "the rounds of a step", self._silence_s)
         return self._watch.list_blocks(first)
 
-    def _read_blocks(self, last: int) -> None:
-        while self._book.height < last:
-            block = self._ledger.get_block(self._book.height + 1)
-            if block is None:
-                raise TransientError(f"No ledger has block {self._book.height + 1}; see the ledgers' logs.", 1.0)
-            self._book.add(block)
-
     def _check(self) -> dict[str, str]:
-        """Verify all invariants after a step. **Raises** VerificationError."""
-        height = self._watch.height
-        self._read_blocks(height)
-        with closing(LedgerReader(self._site.ledgers, find_tls())) as reader:
-            report = verify_chain(reader, full=False)
+        """Verify all invariants after a step. **Raises** VerificationError, DataError."""
+        updates = self._check_updates()
+        verified = f"blocks {self._verifier.start + 1} to {self._book.height} verified by certificates and bodies"
         return {
-            "chain": f"{show_count(report.blocks_checked, 'block')} verified by certificates and bodies",
-            "heights": self._check_heads(height),
-            "updates": self._check_updates(),
+            "chain": verified + (", and the newest model by its digest" if self._verifier.check_model() else ""),
+            "heights": self._check_heads(self._book.height),
+            "updates": updates,
         }
 
     def _check_heads(self, height: int) -> str:
@@ -317,10 +363,12 @@ class StepRunner:
 
     def _check_updates(self) -> str:
         delivery = self._delivery_check
+        if delivery is not None:
+            delivery.catch_up(DELIVERY_CHECK_S)
+        self._verifier.catch_up(self._watch.height)
         if delivery is None:
             return "none decided twice; lost updates not checked, because the Kafka address is unknown (--kafka)"
-        delivery.catch_up(DELIVERY_CHECK_S)
-        self._read_blocks(self._watch.height)
+
         statuses = delivery.count_statuses(self._book)
         if statuses[DeliveryStatus.LOST]:
             raise VerificationError(
@@ -333,18 +381,12 @@ class StepRunner:
         return f"{sum(statuses.values())} published: {words}; none decided twice"
 
     def _summarise(
-        self,
-        step: LoadStep,
-        repeat: int,
-        blocks: Sequence[AnnouncedBlock],
-        usage: tuple[Usage, Usage],
-        busy_share: dict[str, float],
-        min_interval_s: float | None,
-        checks: dict[str, str],
+        self, step: LoadStep, repeat: int, blocks: Sequence[AnnouncedBlock], before: _Readings, after: _Readings
     ) -> Measurement:
         first = blocks[0]
         last = blocks[-1]
-        configuration = self._read_configuration(last.height)
+        configuration = self._verifier.get_configuration(last.height)
+        shares = {role: compute_busy_share(before.busy[role], after.busy[role]) for role in before.busy}
         trainers = self._book.list_trainers(first.height + 1, last.height)
         return Measurement(
             trainers=step.trainers,
@@ -354,16 +396,15 @@ class StepRunner:
             decided=sum(block.decided for block in blocks[1:]),
             accepted=self._book.count_accepted(first.height + 1, last.height),
             round_s=tuple(later.at_s - earlier.at_s for earlier, later in itertools.pairwise(blocks)),
-            cores=compute_cores(*usage),
-            machine_share=compute_machine_share(*usage),
-            others_share=compute_others_share(*usage),
-            checks=checks,
+            cores=compute_cores(before.usage, after.usage),
+            machine_share=compute_machine_share(before.usage, after.usage),
+            others_share=compute_others_share(before.usage, after.usage),
             settings=_describe_settings(self._genesis.task, configuration.params),
             sync=configuration.params.sync.scheme,
             round_timeout_ms=configuration.params.sync.round_timeout_ms,
-            busy_share=busy_share,
-            min_interval_s=min_interval_s,
+            busy_share={role: share for role, share in shares.items() if share is not None},
             passes=self._book.count_passes(first.height + 1, last.height),
+            shortened=self._book.count_shortened(first.height + 1, last.height),
             blocks=(
                 f"blocks {first.height + 1} to {last.height} of chain {get_chain_id(self._genesis).hex()[:8]}, with "
                 f"{show_count(len(trainers), 'trainer')} and {show_count(len(configuration.validators), 'validator')}"
@@ -371,18 +412,12 @@ class StepRunner:
             deadlines=self._book.count_deadlines(first.height + 1, last.height),
         )
 
-    def _read_configuration(self, height: int) -> Configuration:
-        with closing(LedgerReader(self._site.ledgers, find_tls())) as reader:
-            block = reader.require_block(height)
-            reader.light_client.require_certified(block.header, block.certificate)
-            return reader.light_client.get_configuration(height)
-
 
 def _describe_settings(task: str, params: ChainParams) -> str:
     return (
         f"task {task}, sync {params.sync.scheme}, round timeout {params.sync.round_timeout_ms / 1000:g} s, "
         f"scoring {params.scoring.mode}, trust {params.trust.policy}, aggregator {params.aggregation.rule}, "
-        f"codec {params.codec}"
+        f"codec {params.codec}, backstop {'on' if has_backstop(params) else 'off'}"
     )
 
 

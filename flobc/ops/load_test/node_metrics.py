@@ -6,7 +6,9 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 
 from flobc.adapters.prometheus.metric_definitions import PHASE_PATH, PHASE_RENEWAL_S, Phase
 from flobc.adapters.prometheus.scraping import read_metric, send_request
@@ -20,25 +22,30 @@ OpenMetrics = Callable[[ScaledRole, int], AbstractContextManager[Sequence[str]]]
 Announce = Callable[[LoadStep, Phase], None]
 BusyReadings = list[tuple[float, float]]
 """For each process, the time of the reading and its busy seconds so far."""
+_READERS = 8
+"""Processes that are read at once. Through the Kubernetes API, each request opens a tunnel and mostly waits."""
 
 
 def read_busy(addresses: Sequence[str], say: Say) -> BusyReadings:
     """Read all processes, or none if one does not answer: it might be the busiest."""
-    readings = []
-    for address in addresses:
-        try:
-            busy_s = read_metric(address, "flobc_busy_seconds_total")
-        except TransientError as error:
-            say(f"The time spent computing is not measured. {error}")
-            return []
-        readings.append((time.monotonic(), busy_s))
-    return readings
+
+    def read(address: str) -> tuple[float, float]:
+        busy_s = read_metric(address, "flobc_busy_seconds_total")
+        return time.monotonic(), busy_s
+
+    try:
+        with ThreadPoolExecutor(_READERS) as threads:
+            return list(threads.map(read, addresses))
+    except TransientError as error:
+        say(f"The time spent computing is not measured. {error}")
+        return []
 
 
 def read_min_interval(trainers: Sequence[str]) -> float | None:
     """Return the longest of the trainers' minimum intervals between rounds in seconds, or None if it is unknown."""
     try:
-        return max((read_metric(address, "flobc_min_interval_seconds") for address in trainers), default=None)
+        with ThreadPoolExecutor(_READERS) as threads:
+            return max(threads.map(partial(read_metric, name="flobc_min_interval_seconds"), trainers), default=None)
     except TransientError:
         return None
 

@@ -120,17 +120,19 @@ class LoadPlan(_PlanSettings):
         """The number of ledgers in a system that the load test starts itself."""
         return int(self.system.ledgers or 1)
 
-    def list_sweep(self) -> list[tuple[int, LoadStep]]:
-        """Return the repeat and step of each measurement, in order.
+    def list_sweep(self, validators: int) -> list[tuple[int, LoadStep]]:
+        """Return the repeat and step of each measurement in order, for a system that has this many validators now.
 
-        Every second repeat runs backwards. So steps are reached from both sides, and a steady drift of the machine or
-        the chain affects all equally if the number of repeats is even.
+        Changing the validators takes far longer than a measurement. So all steps with the same number of them are
+        measured together, the nearest number first. Among these, every second repeat runs backwards. So steps are
+        reached from both sides, and a steady drift of the machine affects all about equally.
         """
-        return [
+        sweep = [
             (repeat, step)
             for repeat in range(1, self.repeats + 1)
             for step in (self.steps if repeat % 2 else reversed(self.steps))
         ]
+        return sorted(sweep, key=lambda each: (abs(each[1].validators - validators), each[1].validators))
 
     def describe(self) -> dict[str, Any]:
         """Return the plan as JSON data. Files that mean the same plan give the same data."""

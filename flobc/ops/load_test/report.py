@@ -16,7 +16,15 @@ from pathlib import Path
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import DataError
 from flobc.ops.load_test.calibration import SCENARIO, build_scenario, describe_costs, fit_costs
-from flobc.ops.load_test.conclusion import Limit, compute_passes, describe_conclusion, find_limit, is_equal_work
+from flobc.ops.load_test.conclusion import (
+    Limit,
+    Work,
+    compute_work,
+    describe_conclusion,
+    describe_work,
+    find_limit,
+    is_equal_work,
+)
 from flobc.ops.load_test.measurement import SOURCE, Measurement, compute_percentile
 from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
 from flobc.ports.scaler import SCALED_ROLES
@@ -36,6 +44,7 @@ class StepResult:
     - ``marked``: whether ``machine_share`` exceeds the plan's limit. The fit then ignores this step.
     - ``computing_s``, ``waiting_s``: the two parts of a mean round for the busiest node of each role, where known.
     - ``passes``: mean number of passes of joint scoring in a round.
+    - ``shortened_share``: share of the rounds in which the backstop shortened or cancelled the step.
     - ``limit``: what limits the speed.
     - ``joining_blocks``: the highest value of all repeats in which trainers were added, or None.
     """
@@ -56,8 +65,14 @@ class StepResult:
     computing_s: dict[str, float]
     waiting_s: dict[str, float]
     passes: float
+    shortened_share: float
     limit: Limit
     joining_blocks: int | None = None
+
+    @property
+    def work(self) -> Work:
+        """What decides whether this step is comparable with others."""
+        return Work(self.passes, self.shortened_share)
 
 
 @dataclass(frozen=True)
@@ -151,9 +166,7 @@ def select_fitted(points: Sequence[StepResult]) -> list[StepResult]:
 def fit_curve(points: Sequence[StepResult]) -> Fit | None:
     """Fit the curve, or return None if the points have fewer than three numbers of trainers, or unequal work."""
     usable = [point for point in points if point.updates_per_s.mean > 0]
-    if len({point.step.trainers for point in usable}) < MIN_FIT or not is_equal_work(
-        [point.passes for point in usable]
-    ):
+    if len({point.step.trainers for point in usable}) < MIN_FIT or not is_equal_work([point.work for point in usable]):
         return None
     trainers = [point.step.trainers for point in usable]
     seconds = [point.step.trainers / point.updates_per_s.mean for point in usable]
@@ -176,6 +189,7 @@ def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement],
         if all(role in each.busy_share for each in repeats)
     }
     round_s = sum(each.seconds for each in repeats) / len(rounds)
+    work = compute_work(repeats)
     return StepResult(
         step=step,
         repeats=len(repeats),
@@ -192,7 +206,8 @@ def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement],
         marked=share is not None and share > plan.max_machine_share,
         computing_s=computing_s,
         waiting_s={role: round_s - seconds for role, seconds in computing_s.items()},
-        passes=compute_passes(repeats),
+        passes=work.passes,
+        shortened_share=work.shortened_share,
         limit=find_limit(repeats, plan.max_machine_share),
         joining_blocks=max((each.joining_blocks for each in repeats if each.joining_blocks is not None), default=None),
     )
@@ -235,7 +250,7 @@ ROUNDS = "rounds"
 _TITLES = (
     *("ratio", "trainers", "validators", "repeats", "rounds", "updates_per_s", "updates_per_s_low"),
     *("updates_per_s_high", "accepted_share", "round_p50_s", "round_p95_s", "round_p99_s", "efficiency"),
-    *("machine_share", "others_share", "marked", "passes", "limit", "joining_blocks"),
+    *("machine_share", "others_share", "marked", "passes", "shortened_share", "limit", "joining_blocks"),
     *("computing_s_trainer", "waiting_s_trainer", "computing_s_validator", "waiting_s_validator"),
 )
 
@@ -292,6 +307,7 @@ def describe(plan: LoadPlan, target: str, results: LoadResults) -> dict[str, obj
             "ceiling_updates_per_s": fit.ceiling if math.isfinite(fit.ceiling) else None,
             "knee_trainers": fit.knee if math.isfinite(fit.knee) else None,
         },
+        "comparable": is_equal_work([point.work for point in results.points]),
         "best": None if best is None else best.step.name,
         "saturated": None if saturated is None else saturated.step.name,
         "conclusion": results.conclusion,
@@ -306,17 +322,15 @@ def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
     if best is None:
         return "There are no measurements yet."
     words = f"Highest throughput: {best.updates_per_s} updates/s at {best.step.name}."
+    if len(results.points) > 1:
+        words += f" {describe_work([point.work for point in results.points])}"
     if marked:
         words += (
             f" At {len(marked)} of {len(results.points)} points, a machine used more than {plan.max_machine_share:.0%} "
             "of its processors. These points are marked and excluded from the curve, because the machine limited them."
         )
-    passes = [point.passes for point in select_fitted(results.points)]
-    if not is_equal_work(passes):
-        return (
-            f"{words} The steps are not comparable, because their rounds had {min(passes):.2g} to {max(passes):.2g} "
-            "scoring passes, as happens when a model converges. Measure a chain with --max-regression 0%."
-        )
+    if not is_equal_work([point.work for point in select_fitted(results.points)]):
+        return words
     if fit is None:
         return f"{words} Too few points to find the saturating ratio: it takes three different numbers of trainers."
     if not math.isfinite(fit.knee):
@@ -473,7 +487,7 @@ def _build_conditions(plan: LoadPlan, target: str, measurements: Sequence[Measur
     return [
         f"- on {target}",
         *(f"- at {', '.join(names)}, the chain ran with `{settings}`" for settings, names in steps.items()),
-        f"- {show_count(plan.repeats, 'repeat')}, forwards and backwards in turn",
+        f"- {show_count(plan.repeats, 'repeat')} for each number of validators, forwards and backwards in turn",
         f"- warm-up {describe_window(plan.warm_up)}, measured for {describe_window(plan.measure)}",
         f"- at the end, drained until no block arrived for {plan.drain.quiet_s:g} s",
         f"- repeat with: `flobc ops load-test {SOURCE} --out DIR`, and the same `--dir` or `--release` if it had one",

@@ -2,68 +2,149 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
 
+from flobc.adapters.grpc.ledger_client import LedgerClient
+from flobc.chain.block_checks import read_certified_state
+from flobc.errors import DataError
+from flobc.ops.load_test.backstop import has_backstop, suspending_backstop
 from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_bench
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import LoadResults, compute_results, write_report
-from flobc.ops.load_test.targets import OwnSystem, Target
+from flobc.ops.load_test.targets import LoadTarget, OwnSystem, Target, read_step, restoring
+from flobc.ops.load_test.timetable import Activity, Timetable, find_scaling, list_step_activities
 from flobc.ops.local.system import Say
+from flobc.ops.polling import wait_until
+from flobc.protocol.consensus.state import ChainState
+from flobc.runtime.settings import find_tls
 from flobc.text.formatting import show_count
 
+_STATE_S = 30.0
+"""A ledger stores a block's state just after the block, and may just be starting."""
 
-def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadResults:
-    """Run all measurements that are missing in ``output``, write the report there, and return its measurements.
+
+@dataclass(frozen=True)
+class LoadRun:
+    """The ``results`` of all measurements so far, and the seconds that each part of this run took."""
+
+    results: LoadResults
+    parts_s: Mapping[str, float]
+
+
+def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadRun:
+    """Run all measurements that are missing in ``output``, and write the report there.
 
     Each measurement is saved at once. After an interruption, the same call runs only the missing ones.
 
-    **Raises** UsageError when a step is not possible, VerificationError when an invariant is violated after a step,
-    TransientError when a chain stalls.
+    Raises:
+        UsageError: If a step is not possible.
+        VerificationError: If an invariant is violated after a step.
+        TransientError: If the chain stalls.
     """
+    timetable = Timetable(plan, target.usual_s, say)
+    timetable.begin(Activity.CONNECT)
     target.validate(plan.steps)
     file = MeasurementFile(output, plan, target.name)
+
     done = {(measurement.repeat, measurement.step) for measurement in file.load()}
-    missing = [each for each in plan.list_sweep() if each not in done]
+    missing = len(plan.steps) * plan.repeats - len(done)
     if done:
-        say(f"{len(done)} measurements exist already, {len(missing)} are missing.")
+        say(f"{len(done)} measurements exist already, {missing} are missing.")
     try:
         if missing:
-            _measure(plan, target, missing, file, say)
+            _measure(plan, target, done, file, timetable, say)
     finally:
+        timetable.begin(Activity.REPORT, "Writing the report")
         write_report(plan, target.name, output, file.load())
-    return compute_results(plan, file.load())
+    return LoadRun(compute_results(plan, file.load()), timetable.finish())
 
 
 def _measure(
-    plan: LoadPlan, target: Target, missing: Sequence[tuple[int, LoadStep]], file: MeasurementFile, say: Say
+    plan: LoadPlan,
+    target: Target,
+    done: Collection[tuple[int, LoadStep]],
+    file: MeasurementFile,
+    timetable: Timetable,
+    say: Say,
 ) -> None:
-    min_s = compute_min_s(plan, len(missing), starts_system=isinstance(target, OwnSystem))
-    say(f"{show_count(len(missing), 'measurement')} to make. This takes at least {show_minutes(min_s)}.")
-    with target.open() as site, open_bench(site, plan, say) as bench:
-        start_s = time.monotonic()
-        for made, (repeat, step) in enumerate(missing, 1):
-            say(f"{step.name}, repeat {repeat} of {plan.repeats}")
-            measurement = bench.measure(step, repeat, drain=made == len(missing))
-            file.append(measurement)
-            left_s = (time.monotonic() - start_s) / made * (len(missing) - made)
-            say(describe_measurement(measurement) + (f"; about {show_minutes(left_s)} left" if left_s else ""))
+    if isinstance(target, OwnSystem):
+        timetable.begin(Activity.START_SYSTEM, "Starting a system")
+    with ExitStack() as stack:
+        site = stack.enter_context(target.open())
+        state = _read_state(site)
+        present = read_step(site.scaler)
+        missing = [each for each in plan.list_sweep(present.validators) if each not in done]
+        suspends_backstop = _can_suspend_backstop(site, state, say)
+
+        # The drain leaves no trainer.
+        restoration = find_scaling(missing[-1][1].model_copy(update={"trainers": 0}), present)
+        ending = Activity.STOP_SYSTEM if site.is_new else restoration or Activity.AWAIT_UPDATES
+        closing_activities = [ending, Activity.REPORT]
+        timetable.expect(_list_activities(present, missing, closing_activities, suspends_backstop=suspends_backstop))
+        say(f"{show_count(len(missing), 'measurement')} to make. This takes {timetable.describe_time_left()}.")
+
+        # The stack restores the nodes before the backstop, because only a block can change a rule.
+        if suspends_backstop:
+            stack.callback(_report_changed_rules, site, state, say)
+            stack.enter_context(suspending_backstop(site.backstop, state.params, timetable, say))
+        if not site.is_new:
+            stack.enter_context(restoring(site.scaler, say, plan.ready_timeout_s))
+        stack.callback(timetable.begin, ending, "Stopping the system" if site.is_new else "Restoring the nodes")
+
+        timetable.begin(Activity.CONNECT)
+        bench = stack.enter_context(open_bench(site, state.genesis, plan, timetable, say))
+        try:
+            for number, (repeat, step) in enumerate(missing, 1):
+                say(f"Measurement {number} of {len(missing)}: {step.name}, repeat {repeat} of {plan.repeats}")
+                measurement = bench.measure(step, repeat, drain=number == len(missing))
+                file.append(measurement)
+                say(describe_measurement(measurement))
+        except BaseException:
+            timetable.expect(())  # the estimate would count the measurements that no longer take place
+            raise
 
 
-START_S = 20.0
-"""Shortest time in which a system of its own starts and stops."""
+def _list_activities(
+    present: LoadStep,
+    missing: Sequence[tuple[int, LoadStep]],
+    closing_activities: Sequence[Activity],
+    *,
+    suspends_backstop: bool,
+) -> list[Activity]:
+    switches = [Activity.SWITCH_BACKSTOP] * 2 if suspends_backstop else []
+    steps = list_step_activities(present, (step for _, step in missing))
+    return [*switches, Activity.CONNECT, *steps, *closing_activities]
 
 
-def compute_min_s(plan: LoadPlan, measurements: int, *, starts_system: bool) -> float:
-    """Return how long the measurements take at least, in seconds. Phases whose length is given in rounds count as 0."""
-    phases_s = sum(window.seconds or 0.0 for window in (plan.warm_up, plan.measure))
-    return measurements * phases_s + plan.drain.quiet_s + (START_S if starts_system else 0)
+def _read_state(site: LoadTarget) -> ChainState:
+    with closing(LedgerClient(site.ledgers, find_tls())) as ledger:
+        genesis = ledger.get_genesis()
+        if genesis is None:
+            raise DataError(f"The ledgers at {', '.join(site.ledgers)} have no genesis; use other ledgers.")
+        return wait_until(lambda: read_certified_state(genesis, ledger), "the chain's state", _STATE_S)
 
 
-def show_minutes(seconds: float) -> str:
-    """Return a duration for people."""
-    return show_count(round(seconds / 60), "minute") if seconds >= 90 else show_count(max(1, round(seconds)), "second")
+def _can_suspend_backstop(site: LoadTarget, state: ChainState, say: Say) -> bool:
+    """Return whether the chain has a backstop that the test can turn off. Say so if it must stay on."""
+    if not has_backstop(state.params):
+        return False
+    obstacle = "the plan sets max_regression" if site.is_new else site.backstop.find_obstacle()
+    if obstacle is not None:
+        say(f"The backstop stays on, because {obstacle}. The report will say whether the steps did comparable work.")
+    return obstacle is None
+
+
+def _report_changed_rules(site: LoadTarget, before: ChainState, say: Say) -> None:
+    """Say if the rules are not as before. An upgrade gives a chain the release's values, whatever was in force."""
+    after = _read_state(site)
+    if (after.params, after.configuration.training) != (before.params, before.configuration.training):
+        say(
+            f"The chain's rules are not those of block {before.height}, where the test began; see flobc status. If "
+            "flobc ops reconfigure had changed a release's chain, the release's values are now in force again."
+        )
 
 
 def describe_measurement(measurement: Measurement) -> str:

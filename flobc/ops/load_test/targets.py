@@ -1,7 +1,7 @@
 """Targets of a load test: a new system on this machine, a running system, or a release on Kubernetes.
 
 Measurements of targets with different names are never combined. ``validate`` runs before the first step and checks that
-all steps are possible. ``open`` connects to a site, and restores its numbers of nodes afterwards.
+all steps are possible. ``open`` connects to a site. ``usual_s`` says how long its nodes usually take to change.
 """
 
 from __future__ import annotations
@@ -16,10 +16,13 @@ from pathlib import Path
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kubernetes import HelmRelease, KubernetesScaler, PodMeter, Release
 from flobc.chain.local_system_directory import is_system_directory, load_plan
+from flobc.config.parameters import read_values
 from flobc.errors import FlobcError
+from flobc.ops.load_test.backstop import BackstopSwitch, LocalBackstop, ReleaseBackstop, has_backstop
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter, find_metrics
 from flobc.ops.load_test.node_metrics import OpenMetrics
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
+from flobc.ops.load_test.timetable import USUAL_LOCAL_S, USUAL_RELEASE_S
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
 from flobc.ops.release_kafka import reaching_kafka
@@ -44,6 +47,13 @@ class LoadTarget:
     ledgers: tuple[str, ...]
     kafka: KafkaSettings | None
     is_new: bool
+    backstop: BackstopSwitch
+
+
+def read_step(scaler: Scaler) -> LoadStep:
+    """Return the present numbers of nodes. Unlike a plan's step, it may have no trainer."""
+    trainers = scaler.get_replicas("trainer")
+    return LoadStep.model_construct(trainers=trainers, validators=scaler.get_replicas("validator"))
 
 
 @contextmanager
@@ -69,10 +79,12 @@ def restoring(scaler: Scaler, say: Say, timeout_s: float) -> Iterator[None]:
 class OwnSystem:
     """Starts a new system in ``root``, and measures all steps on its one chain.
 
-    Its genesis has the plan's largest numbers of trainers and validators, so each node keeps its own shard.
+    Its genesis has the plan's largest numbers of trainers and validators, so each node keeps its own shard. It has no
+    backstop, unless the plan asks for one.
     """
 
     name = "a system of its own on this machine"
+    usual_s = USUAL_LOCAL_S
 
     def __init__(self, root: Path, plan: LoadPlan, say: Say, *, keep: bool) -> None:
         self._root = root
@@ -93,6 +105,8 @@ class OwnSystem:
         trainers = max(step.trainers for step in plan.steps)
         validators = max(step.validators for step in plan.steps)
         given = {**plan.given, "trainers": trainers, "validators": validators}
+        if "max_regression" not in given and has_backstop(resolve(given, purpose="system").settings.params):
+            given |= read_values({"max_regression": "0%"})
         create_system(root, *resolve(given, purpose="system"), plan.ledgers)
         keep = self._keep
         try:
@@ -130,6 +144,8 @@ class _ExistingSystem:
 class RunningSystem(_ExistingSystem):
     """A system that ``flobc up`` started in ``root``."""
 
+    usual_s = USUAL_LOCAL_S
+
     def __init__(self, root: Path, plan: LoadPlan, say: Say) -> None:
         self.name = f"the system in {root}"
         load_plan(root)  # a run is not a system
@@ -140,10 +156,8 @@ class RunningSystem(_ExistingSystem):
 
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
-        """Open the system, and restore its numbers of nodes afterwards."""
-        site = build_local_site(self._root, self._say, self._plan.ready_timeout_s, is_new=False)
-        with restoring(site.scaler, self._say, self._plan.ready_timeout_s):
-            yield site
+        """Open the system."""
+        yield build_local_site(self._root, self._say, self._plan.ready_timeout_s, is_new=False)
 
 
 def build_local_site(root: Path, say: Say, timeout_s: float, *, is_new: bool) -> LoadTarget:
@@ -151,7 +165,9 @@ def build_local_site(root: Path, say: Say, timeout_s: float, *, is_new: bool) ->
     plan = load_plan(root)
     scaler = LocalScaler(root, say, timeout_s)
     kafka = find_kafka(plan.kafka, CLIENT_ID)
-    return LoadTarget(scaler, ProcessMeter(root), partial(open_local_metrics, root), plan.ledgers, kafka, is_new)
+    open_metrics = partial(open_local_metrics, root)
+    backstop = LocalBackstop(root, timeout_s)
+    return LoadTarget(scaler, ProcessMeter(root), open_metrics, plan.ledgers, kafka, is_new, backstop)
 
 
 @contextmanager
@@ -169,6 +185,8 @@ class RunningRelease(_ExistingSystem):
     ``kafka`` are addresses that are reachable without port forwarding.
     """
 
+    usual_s = USUAL_RELEASE_S
+
     def __init__(
         self,
         release: Release,
@@ -184,19 +202,20 @@ class RunningRelease(_ExistingSystem):
         self._say = say
         self._ledger = ledger
         self._kafka = kafka
+        self._helm = helm
         self._scaler: KubernetesScaler = KubernetesScaler(release.cluster, release.namespace, release.name, helm)
 
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
-        """Connect to a ledger and the Kafka of the release, and restore the numbers of nodes afterwards."""
+        """Connect to a ledger and the Kafka of the release."""
         release = self._release
         with ExitStack() as closing:
             ledger = self._ledger or closing.enter_context(release.forward_ledgers()).address
             kafka = closing.enter_context(self.open_kafka())
-            closing.enter_context(restoring(self._scaler, self._say, self._plan.ready_timeout_s))
             meter = PodMeter(release.cluster, release.namespace, release.name)
             ledgers = tuple(ledger.split(","))
-            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, kafka, is_new=False)
+            backstop = ReleaseBackstop(self._scaler, self._helm)
+            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, kafka, is_new=False, backstop=backstop)
 
     @contextmanager
     def open_kafka(self) -> Iterator[KafkaSettings | None]:

@@ -68,7 +68,7 @@ target_options = stack(
         option(
             "--chart",
             text("a chart", metavar="CHART"),
-            "the release's chart, to change its validators",
+            "the release's chart, to change its validators or rules",
             section=_TARGET,
         ),
     ),
@@ -140,19 +140,27 @@ def load_test(
     """Measure a system with each number of trainers and validators in a plan, and write a report.
 
     `flobc docs load-tests` describes the YAML file PLAN. A release's ledgers and Kafka are reached through the
-    Kubernetes API, unless --ledger and --kafka give their addresses. An external Kafka needs --kafka.
+    Kubernetes API, unless --ledger and --kafka give their addresses. An external Kafka needs --kafka. The chain's
+    backstop is off during the test, so that all rounds do the same work.
     """
     require_extras("operator")
     from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
     from flobc.ops.load_test.report import describe, describe_finding  # noqa: PLC0415
     from flobc.ops.load_test.runner import run_load  # noqa: PLC0415 - optional packages
+    from flobc.ops.load_test.timetable import describe_time_spent  # noqa: PLC0415
 
     plan = load_load_plan(plan_file)
     with open_system(plan, target, ledger, kafka, keep, console) as system:
-        results = run_load(plan, system, out, console.say)
-    finding = describe_finding(plan, results).replace("**", "")
-    words = f"The report is in {out / 'report.md'}.\n{finding}\n{results.conclusion}"
-    console.answer(describe(plan, system.name, results), words)
+        run = run_load(plan, system, out, console.say)
+
+    finding = describe_finding(plan, run.results).replace("**", "")
+    lines = [
+        f"The report is in {out / 'report.md'}.",
+        finding,
+        run.results.conclusion,
+        describe_time_spent(run.parts_s),
+    ]
+    console.answer(describe(plan, system.name, run.results) | {"time_spent_s": run.parts_s}, "\n".join(lines))
 
 
 @contextmanager

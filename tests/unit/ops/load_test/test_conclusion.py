@@ -71,3 +71,16 @@ def test_repeated_scoring_is_not_taken_for_saturation() -> None:
     results = compute_results(PLAN, measurements)
     assert results.fit is None
     assert "The steps are not comparable" in build_markdown(PLAN, "here", results, measurements)
+
+
+@pytest.mark.parametrize(
+    ("shortened", "words"),
+    [
+        (0, "did comparable work (scoring passes per round: 1; rounds in which the backstop acted: 0%)"),
+        (3, "are not comparable (scoring passes per round: 1; rounds in which the backstop acted: 0% to 75%)"),
+    ],
+)
+def test_the_report_shows_whether_the_work_was_comparable_also_on_a_busy_machine(shortened: int, words: str) -> None:
+    """A chain that cancels every step needs one pass in a round, like one that cancels none."""
+    measurements = [measure(STEPS[0], share=0.99), replace(measure(STEPS[1], share=0.99), shortened=shortened)]
+    assert words in build_markdown(PLAN, "here", compute_results(PLAN, measurements), measurements)

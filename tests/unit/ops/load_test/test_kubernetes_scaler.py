@@ -17,10 +17,13 @@ from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, Po
 from flobc.adapters.prometheus import Metrics
 from flobc.cli.main import main
 from flobc.errors import TransientError, UsageError
+from flobc.ops.load_test.backstop import ReleaseBackstop, suspending_backstop
 from flobc.ops.load_test.measurement import compute_cores, compute_machine_share
 from flobc.ops.load_test.node_metrics import read_busy
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.targets import RunningRelease, restoring
+from flobc.ops.load_test.timetable import Timetable
+from flobc.protocol.params import ChainParams
 from tests.support.kube_api import NAMESPACE, NODE, RELEASE, KubeApi, serving_api
 from tests.support.served_chain import ServedChain
 
@@ -122,6 +125,28 @@ def test_validators_change_by_an_upgrade_that_keeps_the_running_trainers(
     assert upgrade.read_text().startswith("upgrade lab charts/flobc ")
     assert f" --set {counts} " in upgrade.read_text()
     assert api.patches == [], "pods alone would not change the chain"
+
+
+@pytest.mark.parametrize("own", [[], ["--max-regression", "5%"], ["--max-regression=5%"]])
+def test_a_release_s_backstop_is_restored_after_an_interruption(
+    own: list[str], cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = [*own, "--sync", "ssp"]
+    values = {"genesis": {"create": True}, "reconfiguration": {"autoApprove": True}, "trainers": {}, "validators": {}}
+    upgrade = install_helm(tmp_path, monkeypatch, {**values, "chain": {"options": options}})
+    helm = HelmRelease("charts/flobc", RELEASE, NAMESPACE, 60)
+    switch = ReleaseBackstop(KubernetesScaler(cluster, NAMESPACE, RELEASE, helm), helm)
+    said: list[str] = []
+    timetable = Timetable(LoadPlan(), {}, said.append)
+    assert switch.find_obstacle() is None
+
+    with pytest.raises(KeyboardInterrupt), suspending_backstop(switch, ChainParams(), timetable, said.append):  # noqa: PT012
+        off = 'chain.options=["--sync", "ssp", "--max-regression", "0%"]'
+        assert f" --set ratio=6:4,nodes=null --set-json {off} " in upgrade.read_text()
+        raise KeyboardInterrupt
+
+    assert f" --set-json chain.options={json.dumps(options)} " in upgrade.read_text()
+    assert "without its backstop during this test (--max-regression 0% instead of 1%)" in said[0]
 
 
 def test_invalid_changes_of_validators(

@@ -11,9 +11,8 @@ from pathlib import Path
 import pytest
 
 from flobc.ops.load_test.measurement import Measurement
-from flobc.ops.load_test.plan import Drain, LoadPlan, LoadStep, Window
+from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import build_markdown, compute_results, describe_finding, write_report
-from flobc.ops.load_test.runner import START_S, compute_min_s, show_minutes
 from tests.unit.ops.load_test.test_load_results import PLAN, STEPS, measure
 
 BUSY = 9
@@ -55,19 +54,6 @@ def test_the_report_in_all_its_forms(tmp_path: Path) -> None:
 def test_the_report_says_whether_the_machine_was_quiet(tmp_path: Path, share: float | None, words: str) -> None:
     write(tmp_path, [measure(STEPS[0]), replace(measure(STEPS[1]), others_share=share)])
     assert words in (tmp_path / "report.md").read_text()
-
-
-def test_the_least_duration_counts_every_measurement() -> None:
-    plan = LoadPlan(
-        name=PLAN.name, steps=STEPS, warm_up=Window(rounds=9), measure=Window(seconds=30), drain=Drain(quiet_s=5)
-    )
-    assert compute_min_s(plan, measurements=4, starts_system=True) == 4 * 30 + 5 + START_S
-    assert [show_minutes(seconds) for seconds in (0.2, 60, 95, 3600)] == [
-        "1 second",
-        "60 seconds",
-        "2 minutes",
-        "60 minutes",
-    ]
 
 
 def test_a_report_of_nothing_says_so_and_draws_nothing(tmp_path: Path) -> None:
