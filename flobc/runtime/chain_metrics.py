@@ -6,11 +6,12 @@ import itertools
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from flobc.analysis.absences import CAUSES, compute_attendance
 from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
+from flobc.analysis.recent_rounds import RecentRounds
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_spent import compute_spending
 from flobc.ports.ledger_client import TrainerNotice
@@ -93,6 +94,9 @@ class TrustGauges:
         self._configured_at = 0
         self._trainers: dict[bytes, str] = {}
         self._accounts: deque[list[tuple[bytes, Account]]] = deque(maxlen=CONTRIBUTION_BLOCKS)
+        self._rounds = RecentRounds()
+        self._expected: set[bytes] = set()
+        self._shown: dict[str, set[str]] = {}
 
     def on_reports(self, reports: dict[bytes, BaseReport], metric: str) -> None:
         """Record the loss and the chain's ``metric`` that each validator reports for the newest model."""
@@ -125,6 +129,7 @@ class TrustGauges:
             self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
         self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.share for decision in decisions))
         self._set_trust(state)
+        self._set_recent_rounds(state)
         if state.params.scoring.mode == "joint":
             self._set_contributions(state)
         if live:
@@ -146,6 +151,26 @@ class TrustGauges:
             name = self._name(key)
             if name != OTHER:
                 self._meter.set("flobc_trainer_epsilon", epsilon, trainer=name)
+
+    def _set_recent_rounds(self, state: ChainState) -> None:
+        self._rounds.add(state.head, self._expected)
+        # Rounds stop waiting for a trainer that is always too slow, but it has not left, so it is still late.
+        absences = compute_attendance(state.params, state.core).absences
+        too_slow = (absence.trainer for absence in absences if absence.cause in ("deadline", "unknown"))
+        self._expected = {*state.round_view.active, *too_slow}
+
+        self._set_by_trainer("flobc_trainer_weight_ratio", self._rounds.compute_weights())
+        self._set_by_trainer("flobc_trainer_arrival_seconds", self._rounds.compute_arrivals_s())
+        self._set_by_trainer("flobc_trainer_late_ratio", self._rounds.compute_late_shares())
+
+    def _set_by_trainer(self, metric: str, values: Mapping[bytes, float]) -> None:
+        """Set a gauge for exactly these trainers, so that the line of one that has left ends."""
+        named = {name: value for key, value in values.items() if (name := self._name(key)) != OTHER}
+        if self._shown.get(metric, set()) - named.keys():
+            self._meter.clear(metric)
+        self._shown[metric] = set(named)
+        for name, value in named.items():
+            self._meter.set(metric, value, trainer=name)
 
     def _set_contributions(self, state: ChainState) -> None:
         estimates = estimate_block(state.head)

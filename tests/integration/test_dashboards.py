@@ -183,7 +183,7 @@ def test_dashboards_and_alerts_follow_a_changing_chain(system: WholeSystem, prom
             return (
                 discover(system, prometheus)
                 and read_panel(prometheus, "Trainers to validators", "ratio").keys() == {ratio}
-                and read_panel(prometheus, "Loss by ratio", "ratio").keys() == {ratio}
+                and len(read_panel(prometheus, "Whose updates are late", "trainer")) >= int(ratio[0])
                 and read_panel(prometheus, absent, "cause").get("stopped") == stopped
                 and len(prometheus.query_since('flobc_model_loss{instance="ledger-0"}', start_s)) == changes + 1
                 and len(prometheus.query('flobc_model_loss{instance="ledger-0"}')) == 1

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import sys
 
-from tools.dashboards import chain, scaling, servers, services, site, training
+from tools.dashboards import chain, overview, servers, services, site, training
 from tools.dashboards.drawing import draw
 from tools.generated import ROOT, write_or_check
 
 FOLDER = ROOT / "charts" / "flobc" / "files" / "dashboards"
 SITE_FOLDER = ROOT / "charts" / "flobc-site" / "files" / "dashboards"
-DASHBOARDS = (training.DASHBOARD, chain.DASHBOARD, services.DASHBOARD, servers.DASHBOARD, scaling.DASHBOARD)
+DASHBOARDS = (overview.DASHBOARD, training.DASHBOARD, chain.DASHBOARD, services.DASHBOARD, servers.DASHBOARD)
 
 
 def main(arguments: list[str]) -> int:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from tools.dashboards.layout import (
+    CHAIN,
     PER_SECOND,
+    VALIDATORS_ONLY,
     Dashboard,
     Limit,
     Panel,
@@ -18,10 +20,8 @@ from tools.dashboards.layout import (
     rate,
 )
 
-_STAGE_MEAN = (
-    f"sum by (namespace, release, stage) ({rate('flobc_round_stage_seconds_sum')}) / "
-    f"sum by (namespace, release, stage) ({rate('flobc_round_stage_seconds_count')})"
-)
+_ROUNDS = f"max by ({CHAIN}) (sum by ({CHAIN}, instance) ({rate('flobc_rounds_closed_total')}))"
+_CPU = f"sum by ({CHAIN}, job) ({rate('process_cpu_seconds_total')} + {rate('flobc_workers_cpu_seconds_total')})"
 _BEHIND = f"{chain_max(pick('flobc_height'))} - on (namespace, release) group_right () {pick('flobc_height')}"
 
 GLANCE = Row(
@@ -72,14 +72,6 @@ ROUNDS = Row(
         "Time between two certified blocks. Normally steady and at most the round timeout.",
         *(Query(quantile(share, "flobc_round_seconds"), f"q {share:g}") for share in (0.5, 0.95, 0.99)),
         unit="s",
-    ),
-    Panel(
-        "Stages",
-        "Mean duration of each stage. collect: until the round closes. aggregate: until a quorum has the new model. "
-        "seal: until the block is certified.",
-        Query(_STAGE_MEAN, "{{stage}}"),
-        unit="s",
-        kind="stack",
     ),
     Panel(
         "Rounds by reason for closing",
@@ -164,12 +156,35 @@ MEMBERS = Row(
         "Received updates by validator",
         "Complete updates that each validator receives. Normally these are all updates that trainers publish.",
         Query(f"sum by (namespace, release, instance) ({rate('flobc_updates_received_total')})", "{{instance}}"),
+        Query(f"sum by ({CHAIN}) ({rate('flobc_updates_published_total')})", "published"),
         unit=PER_SECOND,
+    ),
+)
+COST = Row(
+    "Cost",
+    Panel(
+        "CPU seconds per round by role",
+        "Each role's value grows with its number of nodes. With --scoring alone, the validators' also grows with the "
+        "trainers.",
+        Query(f"{_CPU} / on ({CHAIN}) group_left () ({_ROUNDS} > 0)", "{{job}}"),
+        unit="s",
+    ),
+    Panel(
+        "Received bytes per validator",
+        "Payloads of updates. Grows with the number of trainers, not of validators.",
+        Query(f"avg by ({CHAIN}) ({rate('flobc_update_received_bytes_total', VALIDATORS_ONLY)})", "payloads"),
+        unit="Bps",
+    ),
+    Panel(
+        "Steps and whole models",
+        "What trainers and ledgers fetch. Whole models should be rare: at a start, and for a ledger's snapshots.",
+        Query(f"sum by ({CHAIN}, job, form) ({rate('flobc_model_received_bytes_total')})", "{{job}} {{form}}"),
+        unit="Bps",
     ),
 )
 DASHBOARD = Dashboard(
     "flobc-chain",
     "FLoBC: chain and consensus",
     "Whether rounds close and get certified, and which nodes take part.",
-    (GLANCE, ROUNDS, MEMBERS),
+    (GLANCE, ROUNDS, MEMBERS, COST),
 )

@@ -22,8 +22,9 @@ from grafana_foundation_sdk.models.dashboard import (
     DataSourceRef,
     Threshold,
     ThresholdsMode,
+    ValueMap,
+    ValueMappingResult,
     VariableModel,
-    VariableOption,
     VariableRefresh,
     VariableSort,
 )
@@ -34,7 +35,10 @@ from tools.dashboards.layout import CHAIN, Dashboard, Limit, Panel, pick
 TAG = "flobc"
 SOURCE = DataSourceRef(type_val="prometheus", uid="${datasource}")
 LINES_HEIGHT = 8
+LOW_LINES_HEIGHT = 6
+"""Three rows of this height and one of numbers take about 840 pixels."""
 NUMBER_HEIGHT = 4
+INSTANT = ("present", "flag", "name")
 MANY = ("instance", "trainer", "validator", "release", "topic", "method", "command", "page", "rule")
 """Labels that often have ten values or more, and so as many lines."""
 GOOD = "green"
@@ -43,6 +47,9 @@ PLAIN = "blue"
 NO_DATA = {
     "flobc_trainer_epsilon": "Needs differential privacy",
     "flobc_trainer_contribution": "Needs joint scoring and a block",
+    "flobc_trainer_weight": "None of the last ten blocks took a step",
+    "flobc_converged": "Not known yet",
+    "flobc_shard_share": "Unknown",
     "flobc_site_study_condition": "No such study in this time range",
     "flobc_site_budget": "Needs a data set with a privacy budget",
     "flobc_web_": "Needs an explorer with viewers",
@@ -74,12 +81,14 @@ def draw(layout: Dashboard) -> str:
             .keep_time(True)
         )
     )
+    lines_height = LOW_LINES_HEIGHT if layout.fits_screen else LINES_HEIGHT
     offset = 0
     for row in layout.rows:
-        built = built.with_row(dashboard.Row(row.title))
+        if not layout.fits_screen:
+            built = built.with_row(dashboard.Row(row.title))
         for panel in row.panels:
             offset += 1
-            built = built.with_panel(_build_panel(panel).id(offset))
+            built = built.with_panel(_build_panel(panel, lines_height).id(offset))
     data = built.build().to_json()
     data["annotations"] = {
         "list": [
@@ -102,9 +111,7 @@ def _build_annotation(name: str, matcher: str, colour: str) -> dict[str, object]
 def _build_variables(layout: Dashboard) -> list[Builder[VariableModel]]:
     namespace = _build_query("namespace", "Namespace", f"label_values({layout.found_by}, namespace)")
     asked = f'label_values({layout.found_by}{{namespace=~"$namespace"}}, release)'
-    release = _build_query("release", "Release", asked).multi(layout.many).include_all(layout.many)
-    if layout.many:
-        release = release.current(VariableOption(text="All", value="$__all"))
+    release = _build_query("release", "Release", asked).multi(False).include_all(False)
     return [dashboard.DatasourceVariable("datasource").label("Source").type("prometheus"), namespace, release]
 
 
@@ -119,8 +126,8 @@ def _build_query(name: str, label: str, query: str) -> dashboard.QueryVariable:
     )
 
 
-def _build_panel(panel: Panel) -> PanelBuilder:
-    built = _build_number(panel) if panel.kind in ("number", "name") else _build_lines(panel)
+def _build_panel(panel: Panel, lines_height: int) -> PanelBuilder:
+    built = _build_lines(panel, lines_height) if panel.kind in ("lines", "stack") else _build_number(panel)
     description = panel.description
     if panel.limit is not None:
         description += f" Alert: {panel.limit.alert} (`flobc docs {panel.limit.alert}`)."
@@ -130,7 +137,7 @@ def _build_panel(panel: Panel) -> PanelBuilder:
         built = built.decimals(panel.decimals)
     for letter, query in zip("ABCDEFGH", panel.queries, strict=False):
         asked = prometheus.Dataquery().expr(query.expr).legend_format(query.legend).ref_id(letter).datasource(SOURCE)
-        built = built.with_target(asked.instant() if panel.kind == "name" else asked.range())
+        built = built.with_target(asked.instant() if panel.kind in INSTANT else asked.range())
     return built.thresholds(_build_thresholds(panel.limit))
 
 
@@ -148,16 +155,20 @@ def _build_number(panel: Panel) -> stat.Panel:
     text = BigValueTextMode.NAME if panel.kind == "name" else BigValueTextMode.VALUE
     if panel.kind == "number" and "{{" in panel.queries[0].legend:  # a label says what the number is
         text = BigValueTextMode.VALUE_AND_NAME
-    return (
+    built = (
         stat.Panel()
         .height(NUMBER_HEIGHT)
         .text_mode(text)
-        .graph_mode(BigValueGraphMode.NONE if panel.kind == "name" else BigValueGraphMode.AREA)
+        .graph_mode(BigValueGraphMode.NONE if panel.kind in INSTANT else BigValueGraphMode.AREA)
         .reduce_options(common.ReduceDataOptions().calcs(["lastNotNull"]).values(False))
     )
+    if panel.kind == "flag":
+        words = {"0": ValueMappingResult(text="no"), "1": ValueMappingResult(text="yes")}
+        built = built.mappings([ValueMap(options=words)])
+    return built
 
 
-def _build_lines(panel: Panel) -> timeseries.Panel:
+def _build_lines(panel: Panel, height: int) -> timeseries.Panel:
     # Below the lines there is room for a few short names; beside them a list of a dozen pods fits.
     has_many = any(f"{{{{{label}}}}}" in query.legend for query in panel.queries for label in MANY)
     legend = (
@@ -166,7 +177,7 @@ def _build_lines(panel: Panel) -> timeseries.Panel:
         .display_mode(LegendDisplayMode.LIST)
         .placement(LegendPlacement.RIGHT if has_many else LegendPlacement.BOTTOM)
     )
-    built = timeseries.Panel().height(LINES_HEIGHT).legend(legend).show_points(VisibilityMode.AUTO).line_width(1)
+    built = timeseries.Panel().height(height).legend(legend).show_points(VisibilityMode.AUTO).line_width(1)
     if panel.kind == "stack":
         built = built.stacking(common.StackingConfig().mode(StackingMode.NORMAL)).fill_opacity(30)
     mode = GraphThresholdsStyleMode.OFF if panel.limit is None else GraphThresholdsStyleMode.DASHED

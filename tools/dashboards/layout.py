@@ -19,7 +19,8 @@ COUNT = "none"
 """Grafana's unit that shows numbers as they are; its default would shorten block 3012 to "3 K"."""
 PER_SECOND = "suffix:/s"
 
-Kind = Literal["lines", "stack", "number", "name"]
+Kind = Literal["lines", "stack", "number", "present", "flag", "name"]
+"""A ``number`` has its history behind it. ``present``, ``flag`` (yes or no) and ``name`` show only what holds now."""
 
 
 @dataclass(frozen=True)
@@ -78,7 +79,7 @@ class Row:
 class Dashboard:
     """One dashboard.
 
-    ``uid``: its file name, and its address in Grafana. ``many``: whether it can show several releases at a time.
+    ``uid``: its file name, and its address in Grafana. ``fits_screen``: whether it has low panels and no headings.
     ``found_by``: the metric that all of its releases have.
     """
 
@@ -86,7 +87,7 @@ class Dashboard:
     title: str
     description: str
     rows: tuple[Row, ...]
-    many: bool = False
+    fits_screen: bool = False
     found_by: str = "flobc_build_info"
 
 

@@ -6,24 +6,19 @@ from tools.dashboards.layout import (
     CHAIN,
     HALF,
     PER_SECOND,
-    SIXTH,
     Dashboard,
     Limit,
     Panel,
     Query,
     Row,
-    chain_config,
     chain_max,
     chain_state,
     increase,
-    number,
     pick,
     quantile,
     rate,
 )
 
-_RATIO = chain_config("ratio")
-_POLICIES = chain_config("sync", "trust", "rule")
 _LATE_AT_TRAINERS = rate("flobc_updates_late_total", 'reason!="lacked_votes"')
 _LATE_IN_LOG = rate("flobc_updates_late_total", 'reason="lacked_votes"')
 _DECIDED = chain_max(rate("flobc_updates_decided_total"), "reason")
@@ -32,44 +27,6 @@ _SAME_VALIDATORS = "min by (namespace, release, configured_at)"
 _LOSS = f"{_SAME_VALIDATORS} ({pick('flobc_model_loss')})"
 _BEST_LOSS = f"{_SAME_VALIDATORS} (quantile_over_time(0.1, {pick('flobc_model_loss')}[1h]))"
 
-GLANCE = Row(
-    "At a glance",
-    number("Height", "Number of blocks. Grows by one per round.", chain_max(pick("flobc_height")), decimals=0),
-    Panel(
-        "Metric",
-        "The chain's metric of the previous block's model on the validators' shards (median). Normally levels off.",
-        Query(chain_state(pick("flobc_model_metric"), "metric"), "{{metric}}"),
-        kind="number",
-        width=SIXTH,
-        decimals=3,
-    ),
-    number(
-        "Loss",
-        "The previous block's model on the validators' shards (median). Normally falls, then levels off.",
-        chain_state(pick("flobc_model_loss")),
-        decimals=3,
-    ),
-    number(
-        "Rounds per minute",
-        "Certified blocks per minute. Normally steady.",
-        f"60 * {chain_max('sum by (namespace, release, instance) (' + rate('flobc_rounds_closed_total') + ')')}",
-        decimals=1,
-    ),
-    Panel(
-        "Trainers to validators",
-        "The ratio of trainers that take part to validators in force.",
-        Query(_RATIO, "{{ratio}}"),
-        kind="name",
-        width=SIXTH,
-    ),
-    Panel(
-        "Policies",
-        "Synchronisation scheme, trust policy and aggregation rule in force.",
-        Query(_POLICIES, "{{sync}}, {{trust}}, {{rule}}"),
-        kind="name",
-        width=SIXTH,
-    ),
-)
 LEARNING = Row(
     "Learning",
     Panel(
@@ -142,12 +99,6 @@ CONTRIBUTION = Row(
         ),
     ),
     Panel(
-        "Accepted updates by trainer",
-        "Normally every trainer has a share. Only the first 32 trainers have their own line.",
-        Query(_OUTCOMES.replace("{}", "accepted"), "{{trainer}}"),
-        kind="stack",
-    ),
-    Panel(
         "Rejected updates by trainer",
         "Normally few, from all trainers. If they come from one trainer only, it is faulty or malicious.",
         Query(_OUTCOMES.replace("{}", "rejected"), "{{trainer}}"),
@@ -202,12 +153,6 @@ NOTICES = Row(
 TRUST = Row(
     "Trust",
     Panel(
-        "Trust by trainer",
-        "Equal at first. A harmful trainer's trust falls to the minimum, and with it the weight of its updates.",
-        Query(chain_state(pick("flobc_trainer_trust_share_ratio"), "trainer"), "{{trainer}}"),
-        unit="percentunit",
-    ),
-    Panel(
         "Quantiles of trust",
         "Quantiles of the trainers' shares of all trust. The further apart, the more unequal is the trust.",
         Query(chain_state(pick("flobc_trust_share_ratio"), "quantile"), "q {{quantile}}"),
@@ -243,5 +188,5 @@ DASHBOARD = Dashboard(
     "flobc-training",
     "FLoBC: training story",
     "Whether the model improves, and which trainers contribute to it.",
-    (GLANCE, LEARNING, CONTRIBUTION, NOTICES, TRUST),
+    (LEARNING, CONTRIBUTION, NOTICES, TRUST),
 )

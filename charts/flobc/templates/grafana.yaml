@@ -55,6 +55,7 @@ spec:
             - {name: GF_ANALYTICS_REPORTING_ENABLED, value: "false"}
             - {name: GF_ANALYTICS_CHECK_FOR_UPDATES, value: "false"}
             - {name: GF_PLUGINS_PREINSTALL_DISABLED, value: "true"}
+            - {name: GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH, value: /boards/flobc-overview.json}
             - {name: GF_LOG_MODE, value: console}
             - {name: GF_PATHS_DATA, value: /data}
             - {name: GF_PATHS_PLUGINS, value: /data/plugins}

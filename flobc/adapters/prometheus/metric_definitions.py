@@ -143,6 +143,30 @@ LEARNING = (
         ("top",),
     ),
     Metric("flobc_trainer_trust_share_ratio", "A trainer's share of all trust.", ("trainer",)),
+    Metric(
+        "flobc_trainer_weight_ratio",
+        "A trainer's mean share of the steps in the last ten blocks; absent if none of them took a step.",
+        ("trainer",),
+    ),
+    Metric(
+        "flobc_trainer_arrival_seconds",
+        "Mean time from a round's start until a trainer's update for that round arrived, in the last ten blocks.",
+        ("trainer",),
+    ),
+    Metric(
+        "flobc_trainer_late_ratio",
+        "Share of a trainer's rounds among the last ten that closed without an update that it had made for them.",
+        ("trainer",),
+    ),
+    Metric(
+        "flobc_converged",
+        "1 if the model has converged, otherwise 0; absent after a restart until the service has seen enough blocks.",
+    ),
+    Metric(
+        "flobc_shard_share_ratio",
+        "At a trainer: the share of all training examples that each of its shards has; absent if it is unknown.",
+        ("shard",),
+    ),
     Metric("flobc_trainer_epsilon", "Epsilon of differential privacy that a trainer has spent.", ("trainer",)),
     Metric(
         "flobc_trainer_updates_total",

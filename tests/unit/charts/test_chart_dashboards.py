@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +14,13 @@ import pytest
 import yaml
 
 from flobc.adapters.prometheus import CATALOGUE
-from tests.support.chart import LOADER, ROOT
+from tests.support.chart import CHART, LOADER, ROOT
 from tests.support.dashboards import load_panels
 from tests.support.metric_names import find_names, find_unknown_names
 from tests.support.prometheus import run_promtool
 
 DASHBOARDS = sorted(ROOT.glob("charts/*/files/dashboards/*.json"))
+OVERVIEW = CHART / "files" / "dashboards" / "flobc-overview.json"
 ELSEWHERE = {
     "flobc_min_interval_seconds": "a load test reads it",
     "flobc_build_info": "the dashboards' variables ask for it",
@@ -51,7 +53,7 @@ def test_there_are_the_dashboards_that_the_manual_names() -> None:
         "chain",
         "services",
         "servers",
-        "scaling",
+        "overview",
         "site",
     }
 
@@ -150,9 +152,6 @@ def test_the_loss_crosses_its_line_when_the_alert_fires(tmp_path: Path, best: st
 
 
 def test_a_panel_shows_the_state_of_the_service_with_the_newest_block(tmp_path: Path) -> None:
-    (panel,) = [
-        panel for path in DASHBOARDS for panel in load_panels(path) if panel["title"].startswith("Loss by ratio")
-    ]
     chain = 'namespace="n", release="r"'
     series = {f'flobc_height{{{chain}, instance="explorer"}}': 99}
     for name, height, ratio, loss in (("a", 3, "4:3", 7), ("b", 90, "2:5", 2), ("c", 90, "2:5", 2)):
@@ -160,15 +159,37 @@ def test_a_panel_shows_the_state_of_the_service_with_the_newest_block(tmp_path: 
         series[f"flobc_height{{{labels}}}"] = height
         series[f"flobc_model_loss{{{labels}}}"] = loss
         series[f'flobc_config_info{{{labels}, ratio="{ratio}"}}'] = 1
+    check_overview(tmp_path, series, "Loss", {"labels": f"{{{chain}}}", "value": 2})
+    check_overview(tmp_path, series, "Trainers to validators", {"labels": f'{{{chain}, ratio="2:5"}}', "value": 1})
+
+
+def test_a_shard_with_two_trainers_counts_once(tmp_path: Path) -> None:
+    chain = 'namespace="n", release="r"'
+    shards = {"a": (0, 0.5), "b": (0, 0.5), "c": (1, 0.25)}
+    series = {
+        f'flobc_shard_share_ratio{{{chain}, instance="{name}", shard="{shard}"}}': share
+        for name, (shard, share) in shards.items()
+    }
+    check_overview(tmp_path, series, "Data without a trainer", {"labels": f"{{{chain}}}", "value": 0.25})
+
+
+def check_overview(folder: Path, series: Mapping[str, float], title: str, shown: dict[str, object]) -> None:
+    """Check the one sample that a panel of the overview shows for these constant series."""
+    (panel,) = [panel for panel in load_panels(OVERVIEW) if panel["title"] == title]
     asked = panel["targets"][0]["expr"].replace("$namespace", "n").replace("$release", "r")
-    shown = [{"labels": f'{{{chain}, ratio="2:5"}}', "value": 2}]
     case = {
         "interval": "1m",
         "input_series": [{"series": name, "values": f"{value}x2"} for name, value in series.items()],
-        "promql_expr_test": [{"expr": asked, "eval_time": "1m", "exp_samples": shown}],
+        "promql_expr_test": [{"expr": asked, "eval_time": "1m", "exp_samples": [shown]}],
     }
-    (tmp_path / "case.yaml").write_text(yaml.safe_dump({"tests": [case]}))
-    run_promtool("test", "rules", str(tmp_path / "case.yaml"))
+    (folder / "case.yaml").write_text(yaml.safe_dump({"tests": [case]}))
+    run_promtool("test", "rules", str(folder / "case.yaml"))
+
+
+def test_the_overview_is_grafana_s_home_and_fits_a_screen() -> None:
+    """A unit of Grafana's grid is 38 pixels high, and a browser on a screen of 1080 leaves about 850."""
+    assert f"HOME_DASHBOARD_PATH, value: /boards/{OVERVIEW.name}" in (CHART / "templates" / "grafana.yaml").read_text()
+    assert max(panel["gridPos"]["y"] + panel["gridPos"]["h"] for panel in load_panels(OVERVIEW)) <= 22
 
 
 def test_every_alert_is_a_threshold_of_some_panel() -> None:
