@@ -19,6 +19,8 @@ from dataclasses import asdict, dataclass, field
 from statistics import median_high, median_low
 from typing import Any, Literal, get_args
 
+from flobc.analysis import convergence
+from flobc.analysis.convergence import Progress, has_converged, read_progress
 from flobc.analysis.overfitting import Losses, read_losses
 from flobc.analysis.site_table import (
     SMALL_SHARE,
@@ -124,6 +126,7 @@ class BlockSymptoms:
     secure aggregation left the model as it was. ``has_learnt``: false if most validators measured that the parent's
     model is not clearly better than a constant answer. ``slowing``: the trainers that worked against the others while
     the model was poor, with the number of rounds as which this one counts.
+    ``progress``: the input of ``has_converged``.
     """
 
     height: int
@@ -138,6 +141,7 @@ class BlockSymptoms:
     masked_stall: str | None = None
     has_learnt: bool = True
     slowing: Mapping[bytes, int] = field(default_factory=dict)
+    progress: Progress | None = None
 
 
 @dataclass(frozen=True)
@@ -202,6 +206,7 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         _explain_masked_stall(block),
         _has_learnt(block),
         {key: count for key, count in _find_slowing(block).items() if key not in params.scoring.known_to_differ},
+        read_progress(block, [parent for parent, _ in _list_relative_losses(block)]),
     )
 
 
@@ -259,12 +264,12 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
     keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
     flags = [signs.is_scored, signs.has_backstop, signs.masked_stall, signs.has_learnt]
-    return json.dumps([signs.height, *flags, values, keys, signs.losses])
+    return json.dumps([signs.height, *flags, values, keys, signs.losses, signs.progress])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
-    height, is_scored, has_backstop, masked_stall, has_learnt, values, keys, losses = json.loads(text)
+    height, is_scored, has_backstop, masked_stall, has_learnt, values, keys, losses, progress = json.loads(text)
     left_out, small, large_claims, slowing = (
         {bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values
     )
@@ -283,6 +288,7 @@ def decode_symptoms(text: str) -> BlockSymptoms:
         masked_stall,
         has_learnt,
         slowing,
+        progress and Progress(*progress),
     )
 
 
@@ -336,7 +342,9 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     return notices
 
 
-def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> list[Notice]:
+def find_notices(
+    recent: Sequence[BlockSymptoms], table: SiteTable | None, *, is_converged: bool = False
+) -> list[Notice]:
     """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
     of_sites = list_site_notices(table)
     named = {key for notice in of_sites for key in notice.parties}
@@ -349,6 +357,8 @@ def find_notices(recent: Sequence[BlockSymptoms], table: SiteTable | None) -> li
     explained = {"harm": named, "trust": named | served, "clipped": named | served}
     others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
     of_chain = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
+    if is_converged:  # then it is normal that sums of masked updates do not lower the loss
+        of_chain = [notice for notice in of_chain if notice.cause != "masked_steps"]
     return of_chain + of_sites + _find_slowed(recent, named) + others + _find_large_claims(recent)
 
 
@@ -492,7 +502,7 @@ def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 
 class NoticeWatch:
-    """Keeps the findings of the last ``WINDOW`` blocks that it was given. ``height`` is that of the newest one.
+    """Keeps the findings of the last blocks that it was given. ``height`` is that of the newest one.
 
     ``params`` are those of the first block that is added. With ``sites``, it also sums all blocks for their table.
     """
@@ -501,7 +511,7 @@ class NoticeWatch:
         self._params = params
         self._sites = sites
         self._totals = SiteTotals()
-        self._recent: deque[BlockSymptoms] = deque(maxlen=WINDOW)
+        self._recent: deque[BlockSymptoms] = deque(maxlen=convergence.BLOCKS)
         self.height = 0
         for block in blocks:
             self.add(block)
@@ -521,7 +531,7 @@ class NoticeWatch:
         Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
         """
         missing = range(self.height + 1, height + 1)
-        for wanted in missing[-_MAX_READ:] if self._sites else missing[-WINDOW:]:
+        for wanted in missing[-_MAX_READ:] if self._sites else missing[-convergence.BLOCKS :]:
             block = get_block(wanted)
             if block is not None and has_body(block):
                 require_certified(client, block, wanted)
@@ -535,16 +545,21 @@ class NoticeWatch:
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
         recent = [signs for signs in self._recent if signs.height > self.height - WINDOW]
-        return find_notices(recent, self.build_table())
+        return find_notices(recent, self.build_table(), is_converged=bool(self.find_convergence()))
+
+    def find_convergence(self) -> bool | None:
+        """Return whether the model has converged, or None if too few of the chain's last blocks were added."""
+        recent = [signs.progress for signs in self._recent if signs.height > self.height - convergence.BLOCKS]
+        return None if len(recent) < min(self.height, convergence.BLOCKS) else has_converged(recent)
 
 
-def read_notices(
+def read_watch(
     client: LightClient, get_block: Callable[[int], Block | None], height: int, sites: Sequence[SiteNodes] = ()
-) -> list[Notice]:
-    """Return the notices that hold after the block at ``height``. **Raises** like ``NoticeWatch.catch_up``."""
+) -> NoticeWatch:
+    """Return the findings of the blocks up to ``height``. **Raises** like ``NoticeWatch.catch_up``."""
     watch = NoticeWatch(client.genesis.params, sites=sites)
     watch.catch_up(client, get_block, height)
-    return watch.list_notices()
+    return watch
 
 
 def list_site_warnings(table: SiteTable | None) -> list[str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.directory_locks import find_holder, validate_unused
+from flobc.analysis.convergence import describe_convergence, find_commands
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells
@@ -226,6 +227,7 @@ def print_end(
         "rejected": sum(len(block.rejected) for block in result.blocks),
         "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
         "notices": result.notices,
+        "converged": result.has_converged,
         "advice": result.advice,
         "deviations": result.deviations,
         "triggers": result.triggers,
@@ -237,6 +239,10 @@ def print_end(
     if result.best is not None and result.best.height + 1 < result.state.height:
         best = describe_best(result.best, settings.monitor, result.state.height)
         shown = {"best_model": f"{best}; flobc model export --height best writes it", **shown}
+    if result.has_converged:
+        height = result.state.height
+        converged = describe_convergence(height, find_commands(result.directory), Annotations(rounds=height))
+        shown = {"converged": converged, **shown}
     if result.scenario is not None:
         summary["virtual_s"] = result.virtual_ms / 1000
         shown = {"virtual_time": f"{result.virtual_ms / 1000:.1f} s", **shown}

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from flobc.analysis import convergence
 from flobc.analysis.advice import Advice
 from flobc.analysis.contribution import Account, ContributionTotals, Statement
 from flobc.analysis.overfitting import Losses, describe_rise
@@ -50,7 +51,13 @@ class IndexedSites:
 def read_notices(index: Index, table: SiteTable | None) -> list[Notice]:
     """Return the notices that hold after the newest indexed block."""
     rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - WINDOW)
-    return find_notices([decode_symptoms(row["found"]) for row in rows], table)
+    return find_notices([decode_symptoms(row["found"]) for row in rows], table, is_converged=read_convergence(index))
+
+
+def read_convergence(index: Index) -> bool:
+    """Return whether the model has converged at the newest indexed block."""
+    rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - convergence.BLOCKS)
+    return convergence.has_converged([decode_symptoms(row["found"]).progress for row in rows])
 
 
 def find_losses(index: Index, height: int) -> Losses | None:

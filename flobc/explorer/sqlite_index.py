@@ -42,7 +42,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 11
+FORMAT = 12
 """Increase this with every change of the tables or of their content."""
 _MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 

@@ -16,6 +16,7 @@ from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.advice import Advice, list_advice
+from flobc.analysis.convergence import ANY_CHAIN, describe_convergence, find_commands
 from flobc.analysis.problem_notices import Notice
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests
@@ -23,7 +24,13 @@ from flobc.chain.annotations import NO_ANNOTATIONS, Annotations, SiteNodes
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
 from flobc.errors import FlobcError, VerificationError
-from flobc.explorer.contributions_and_notices import IndexedSites, find_losses, list_loss_advice, read_notices
+from flobc.explorer.contributions_and_notices import (
+    IndexedSites,
+    find_losses,
+    list_loss_advice,
+    read_convergence,
+    read_notices,
+)
 from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
 from flobc.explorer.queries import Queries
 from flobc.explorer.sqlite_index import Index, Row
@@ -327,7 +334,18 @@ class Explorer:
             "broken": self.queries.list_broken(),
             "notices": list_advice(notices, self.annotations) + list_loss_advice(self.index, self.queries.read_curve()),
             "noticed": {key for notice in notices for key in notice.parties},
+            "convergence": self._describe_convergence(),
         }
+
+    def _describe_convergence(self) -> list[str]:
+        """Return the text for a converged model in parts, of which every second one is a command; else nothing."""
+        if not read_convergence(self.index):
+            return []
+        # Viewers must not learn the paths of this machine.
+        commands = (
+            ANY_CHAIN if self.annotations.run is None else replace(find_commands(self.annotations.run), location="DIR")
+        )
+        return describe_convergence(self.index.height, commands, self.annotations).split("`")
 
     def _describe_overview(self) -> dict[str, Any]:
         health = self.describe_health()

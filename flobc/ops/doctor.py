@@ -39,7 +39,8 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
-from flobc.analysis.problem_notices import Notice, list_sentences, read_notices
+from flobc.analysis.convergence import describe_convergence, find_commands
+from flobc.analysis.problem_notices import Notice, NoticeWatch, list_sentences, read_watch
 from flobc.analysis.site_table import WINDOW
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.block_checks import read_certified_state
@@ -55,7 +56,7 @@ from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
 from flobc.ports.tls_diagnosis import ask_for_expiry, connect_directly
 from flobc.ports.topics import get_topic_names
-from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.blocks import Backstop, Block, Reason, compute_header_digest
 from flobc.protocol.certificates import get_configured_at
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
@@ -525,6 +526,7 @@ def _require_certified(head: Block | None, genesis: Genesis | None, ledger: Ledg
 HEARD_BLOCKS = 20
 """How many blocks ``doctor`` searches for votes. A round can close before the slowest validator votes."""
 MAX_NAMED = 5
+CONVERGENCE = "convergence"
 
 
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
@@ -564,11 +566,10 @@ def check_participation(
                 )
             yield from compare_members(state, client, annotations)
             yield from check_plans(state)
-            notices = read_notices(
-                build_light_client(genesis, client), client.get_block, state.height, annotations.sites
-            )
-            notices += compute_attendance(state.params, state.core).list_notices()
+            watch = read_watch(build_light_client(genesis, client), client.get_block, state.height, annotations.sites)
+            notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
             yield from check_notices(notices, state.height, annotations)
+            yield from check_convergence(watch, root, annotations)
         except FlobcError as error:
             yield CheckResult("problem", "participation", str(error))
 
@@ -601,12 +602,14 @@ def check_run(root: Path) -> Iterator[CheckResult]:
     try:
         with closing(open_chain(root)) as reader:
             annotations = read_annotations(reader, root)
-            notices = read_notices(reader.light_client, reader.block, reader.height, annotations.sites)
+            watch = read_watch(reader.light_client, reader.block, reader.height, annotations.sites)
+            notices = watch.list_notices()
             try:
                 notices += read_attendance(reader, reader.height).list_notices()
             except UsageError as error:  # the log needs a plug-in rule that is not allowed here
                 yield CheckResult("warning", "learning", f"Absent trainers are not shown: {error}")
             yield from check_notices(notices, reader.height, annotations)
+            yield from check_convergence(watch, root, annotations)
     except FlobcError as error:
         yield CheckResult("problem", "learning", str(error))
 
@@ -619,20 +622,31 @@ def check_notices(notices: Sequence[Notice], height: int, annotations: Annotatio
         yield CheckResult("ok", "learning", f"the last {min(height, WINDOW)} blocks give no notice")
 
 
+def check_convergence(watch: NoticeWatch, root: Path | None, annotations: Annotations) -> Iterator[CheckResult]:
+    """Yield that the model has converged, if it has. That is no fault."""
+    if watch.find_convergence():
+        yield CheckResult("ok", CONVERGENCE, describe_convergence(watch.height, find_commands(root), annotations))
+
+
 def compare_members(
     state: ChainState, ledger: LedgerPeer, annotations: Annotations = NO_ANNOTATIONS
 ) -> Iterator[CheckResult]:
     """Yield how many trainers recently had an update accepted, and how many validators voted.
 
-    A trainer that was admitted recently is not missed yet, but it does not count as active either.
+    A trainer that was admitted recently is not missed yet, but it does not count as active either. An update
+    counts as accepted also if the backstop then cancelled the step, because that is not its trainer's fault.
     """
     span = compute_quiet_span(state.params.sync)
     trainers = state.core.trainers
     start = state.height - span
+    heights = range(max(1, state.height - HEARD_BLOCKS + 1), state.height + 1)
+    blocks = [block for block in map(ledger.get_block, heights) if block is not None]
+    cancelled = [block for block in blocks if block.height > start and block.header.backstop is Backstop.NO_STEP]
+    held_back = {item.trainer for block in cancelled for item in block.body.decisions if item.reason is Reason.BACKSTOP}
     active = {
         key
         for key, entry in trainers.items()
-        if entry.last_accepted_height is not None and entry.last_accepted_height > start
+        if key in held_back or (entry.last_accepted_height is not None and entry.last_accepted_height > start)
     }
     quiet = [
         annotations.get_name(key)
@@ -640,12 +654,15 @@ def compare_members(
         if key not in active and entry.admitted_height <= start
     ]
     yield _describe("trainers", len(active), len(trainers), f"had an update accepted in the last {span} blocks", quiet)
+    if cancelled:
+        cause = "the backstop cancelled it, because the accepted updates together raised the validators' loss"
+        considered = show_count(sum(block.height > start for block in blocks), "block")
+        yield CheckResult("ok", "steps", f"{len(cancelled)} of the last {considered} took no step: {cause}")
+
     heard: set[bytes] = set()
-    for height in range(max(1, state.height - HEARD_BLOCKS + 1), state.height + 1):
-        block = ledger.get_block(height)
-        if block is not None:
-            heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
-            heard.update(seal.validator for seal in block.certificate)
+    for block in blocks:
+        heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
+        heard.update(seal.validator for seal in block.certificate)
     validators = state.validators
     silent = [annotations.get_name(key) for key in validators if key not in heard]
     voted = f"voted in the last {HEARD_BLOCKS} blocks"

@@ -7,13 +7,17 @@ let through. So the result is the same for bundled and external servers.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
+from flobc.analysis.convergence import build_release_commands, describe_convergence
+from flobc.chain.annotations import Annotations
 from flobc.errors import FlobcError, UsageError
-from flobc.ops.doctor import CheckResult, Level, describe_backdoor, describe_health_issue
+from flobc.ops.doctor import CONVERGENCE, CheckResult, Level, describe_backdoor, describe_health_issue
 from flobc.runtime import connection_monitor
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, FILE_NAME
 from flobc.text.formatting import show_count
@@ -113,7 +117,16 @@ def check_servers(
         reason = (output.stderr.splitlines() or ["it printed nothing."])[-1]
         yield CheckResult("problem", "servers and chain", f"not checked, because it failed in {pod.name}: {reason}")
         return
-    yield from (finding for finding in findings if finding.check not in _LOCAL_CHECKS)
+    yield from (name_release(finding, release, rounds) for finding in findings if finding.check not in _LOCAL_CHECKS)
+
+
+def name_release(finding: CheckResult, release: Release, rounds: int) -> CheckResult:
+    """Return a finding with this release's commands. A pod knows only those for any chain; a study has none."""
+    height = re.search(r"--set rounds=(\d+)", finding.message)
+    if finding.check != CONVERGENCE or height is None:
+        return finding
+    commands = build_release_commands(release.name, release.namespace)
+    return replace(finding, message=describe_convergence(int(height[1]), commands, Annotations(rounds=rounds or None)))
 
 
 def _check_node(release: Release, pod: Pod) -> list[CheckResult]:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from flobc.analysis.absences import CAUSES, compute_attendance
 from flobc.analysis.contribution import Account, ContributionTotals, estimate_block
+from flobc.analysis.convergence import ANY_CHAIN, describe_convergence
 from flobc.analysis.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.analysis.recent_rounds import RecentRounds
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
@@ -334,6 +335,7 @@ class ChainMetrics:
         self._standing = TrustGauges(meter, self._names, annotations)
         self._watch = NoticeWatch(state.params, sites=annotations.sites)
         self._told: set[Kind] = set()
+        self._convergence_told_at: int | None = None
         self._by_trainer: dict[bytes, list[Notice]] = {}
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._passed_s: float | None = None
@@ -456,6 +458,7 @@ class ChainMetrics:
         self._heard.append(set())
         meter.set("flobc_validators_absent", len(state.core.absent))
         self._review(state)
+        self._note_convergence(state)
         self._standing.on_block(state, live=self.live)
         if self.live:
             self._count(block)
@@ -485,6 +488,16 @@ class ChainMetrics:
         for kind in sorted(general.keys() - self._told):
             logger.warning("%s", general[kind].describe(self._annotations))
         self._told = set(general)
+
+    def _note_convergence(self, state: ChainState) -> None:
+        """Set whether the model has converged. Log it once for each configuration, because noise can end it briefly."""
+        is_converged = self._watch.find_convergence()
+        if is_converged is None:
+            return
+        self._meter.set("flobc_converged", int(is_converged))
+        if is_converged and self.live and self._convergence_told_at != state.head.header.configured_at:
+            self._convergence_told_at = state.head.header.configured_at
+            logger.info("%s", describe_convergence(state.height, ANY_CHAIN, self._annotations))
 
     def _count(self, block: Block) -> None:
         now_s = time.monotonic()

@@ -13,6 +13,7 @@ from flobc.errors import FlobcError
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
+from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
 from flobc.protocol.parameter_fields import PPM
@@ -55,6 +56,7 @@ class Participation:
         self._fetching_since: int | None = None
         self._sending_since: int | None = None
         self._published = -1
+        self._cancelled = -1
         self._useless = False
         self._refused = False
         self._is_spent = False
@@ -125,6 +127,8 @@ class Participation:
         """Check whether an update of this trainer was accepted recently."""
         entry = state.core.trainers.get(self._key)
         self._height = state.height
+        if state.head.header.backstop is Backstop.NO_STEP:
+            self._cancelled = state.height
         if self._begun is None:
             self._begun = state.height
         if self._key in state.core.removed:
@@ -146,9 +150,10 @@ class Participation:
         elif self._published < state.height - span:
             self._health_issues.report(self._name, self._explain_silence(span))
         else:
-            self._explain_refusal(span, is_decided=(entry.last_decided_height or 0) > state.height - span)
+            is_decided = (entry.last_decided_height or 0) > state.height - span
+            self._explain_refusal(span, is_decided=is_decided, is_cancelled=self._cancelled > state.height - span)
 
-    def _explain_refusal(self, span: int, *, is_decided: bool) -> None:
+    def _explain_refusal(self, span: int, *, is_decided: bool, is_cancelled: bool) -> None:
         """Tell a trainer that is rejected from one whose acknowledged updates reach no block at all."""
         if not is_decided:
             cause = "they arrive after their rounds have closed; give it a faster machine or link."
@@ -163,6 +168,8 @@ class Participation:
             )
             return
         self._health_issues.clear(self._name)
+        if is_cancelled:  # the backstop holds back all trainers' updates, as it does on a converged chain
+            return
         if not self._refused:  # the trainer takes part, but its data may differ from the validators'
             logger.warning(
                 "no update of %s was accepted in %d rounds; see its scores: flobc chain blocks", self._name, span

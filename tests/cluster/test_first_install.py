@@ -152,7 +152,7 @@ class TestTheCommandsOfTheReadme:
         (tmp_path / "plan.yaml").write_text(PLAN)
         printed = shell.make("load", f"PLAN={tmp_path}/plan.yaml", f"ARGS=--out {tmp_path}/out")
         assert "The steps did comparable work" in printed
-        assert "turning the backstop off and on" in printed.splitlines()[-1]
+        assert "turning the backstop off" in printed.splitlines()[-1]
         assert "A short load test" in (tmp_path / "out" / "report.md").read_text()
 
     def test_make_down_keeps_the_chain_for_the_next_make_up(self, shell: Shell) -> None:

@@ -125,7 +125,7 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(
     assert (out / "report.md").read_text().splitlines()[-1].startswith("At 2:2, ")
     assert (out / "throughput.png").is_file()
     verified = release.verify()
-    assert (verified["chain"], len(verified["reconfigurations"])) == (chain, 4), "validators and backstop, and back"
+    assert (verified["chain"], len(verified["reconfigurations"])) == (chain, 3), "backstop, validators, both back"
     assert (release.get_replicas("trainer"), release.get_replicas("validator")) == (BEFORE, 1)
     release.wait_for_pods("trainer", BEFORE)
     release.wait_for_blocks()

@@ -96,10 +96,9 @@ class KubernetesScaler:
                 workload.metadata.name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
             )
 
-    def set_chain_options(self, options: Sequence[str]) -> None:
-        """Upgrade the release until the chain has these ``chain.options``. All pods stay. **Raises** UsageError."""
+    def set_chain_options(self, options: Sequence[str], validators: int) -> None:
+        """Upgrade the release until the chain has these ``chain.options`` and validators. **Raises** UsageError."""
         trainers = self._find("trainer").spec.replicas
-        validators = self._find("validator").spec.replicas
         self._require_helm().set_counts(trainers, validators, "--set-json", f"chain.options={json.dumps(options)}")
 
     def is_ready(self, role: ScaledRole) -> bool:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.directory_locks import find_holder
 from flobc.analysis.absences import Attendance, read_attendance
-from flobc.analysis.problem_notices import Notice, NoticeWatch, describe_notice, describe_site_table, list_sentences
-from flobc.analysis.site_table import SiteTable
+from flobc.analysis.convergence import ChainCommands, build_release_commands, describe_convergence, find_commands
+from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describe_site_table, list_sentences
 from flobc.chain.annotations import Annotations
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.influence_bounds import describe_influence
@@ -68,9 +68,14 @@ def status(location: ChainLocation, console: Console) -> None:
     shown.append(("updates", readers))
     first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
-    notices, table = review_blocks(reader, annotations)
+    watch = review_blocks(reader, annotations)
+    table = watch.build_table(reader.genesis.metric_name)
+    notices = watch.list_notices()
     notices += [] if attendance is None else attendance.list_notices()
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
+    data["converged"] = bool(watch.find_convergence())
+    if data["converged"]:
+        shown.append(("converged", describe_convergence(reader.height, find_chain_commands(location), annotations)))
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     data["site_table"] = describe_site_table(table)
     data["readers"] = readers
@@ -101,15 +106,23 @@ def describe_members(annotations: Annotations) -> dict[str, object]:
     return {"study": json.loads(encode_document(annotations.study)), "rounds": annotations.rounds}
 
 
-def review_blocks(reader: ChainReader, annotations: Annotations) -> tuple[list[Notice], SiteTable | None]:
-    """Return the chain's notices and table of sites, or neither if its last blocks are damaged."""
+def review_blocks(reader: ChainReader, annotations: Annotations) -> NoticeWatch:
+    """Return the findings of the chain's last blocks, or none if one of them is damaged."""
     watch = NoticeWatch(reader.genesis.params, sites=annotations.sites)
     try:
         watch.catch_up(reader.light_client, reader.block, reader.height)
     except (DataError, VerificationError) as error:
         Console().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
-        return [], None
-    return watch.list_notices(), watch.build_table(reader.genesis.metric_name)
+        return NoticeWatch(reader.genesis.params)
+    return watch
+
+
+def find_chain_commands(location: ChainLocation) -> ChainCommands:
+    """Return how other commands name the chain at this location."""
+    if location.release.name is not None:
+        return build_release_commands(location.release.found.name, location.release.found.namespace)
+    commands = find_commands(location.path)
+    return replace(commands, location=location.text) if location.addresses else commands
 
 
 def find_attendance(reader: ChainReader) -> Attendance | None:

@@ -71,11 +71,11 @@ def suspending_backstop(switch: BackstopSwitch, params: ChainParams, timetable: 
         f"rule, also after Ctrl-C. If it is killed, run: {switch.describe_recovery(before_ppm)}"
     )
     try:
-        timetable.begin(Activity.SWITCH_BACKSTOP, "Turning the backstop off")
+        timetable.begin(Activity.SUSPEND_BACKSTOP, "Turning the backstop off")
         switch.turn_off()
         yield
     finally:
-        timetable.begin(Activity.SWITCH_BACKSTOP, "Turning the backstop on again")
+        say("Turning the backstop on again ...")
         switch.turn_on(before_ppm)
 
 
@@ -131,6 +131,7 @@ class ReleaseBackstop:
     def __init__(self, scaler: KubernetesScaler, helm: HelmRelease | None) -> None:
         self._scaler = scaler
         self._helm = helm
+        self._validators = scaler.get_replicas("validator")
         self._values = {} if helm is None else helm.read_values()
 
     def find_obstacle(self) -> str | None:
@@ -150,12 +151,13 @@ class ReleaseBackstop:
 
     def turn_off(self) -> None:
         """Upgrade to the release's options with ``--max-regression 0%``."""
-        self._scaler.set_chain_options([*_omit_max_regression(self._values["chain"]["options"]), _FLAG, "0%"])
+        options = [*_omit_max_regression(self._values["chain"]["options"]), _FLAG, "0%"]
+        self._scaler.set_chain_options(options, self._validators)
 
     def turn_on(self, max_regression_ppm: int) -> None:
-        """Upgrade to the release's earlier options."""
+        """Upgrade to the release's earlier options. Restore its validators too, which saves another upgrade."""
         del max_regression_ppm
-        self._scaler.set_chain_options(self._values["chain"]["options"])
+        self._scaler.set_chain_options(self._values["chain"]["options"], self._validators)
 
 
 def _omit_max_regression(options: Sequence[str]) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +15,7 @@ from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_b
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import LoadResults, compute_results, write_report
 from flobc.ops.load_test.targets import LoadTarget, OwnSystem, Target, read_step, restoring
-from flobc.ops.load_test.timetable import Activity, Timetable, find_scaling, list_step_activities
+from flobc.ops.load_test.timetable import Activity, Timetable, list_step_activities
 from flobc.ops.local.system import Say
 from flobc.ops.polling import wait_until
 from flobc.protocol.consensus.state import ChainState
@@ -79,20 +79,21 @@ def _measure(
         missing = [each for each in plan.list_sweep(present.validators) if each not in done]
         suspends_backstop = _can_suspend_backstop(site, state, say)
 
-        # The drain leaves no trainer.
-        restoration = find_scaling(missing[-1][1].model_copy(update={"trainers": 0}), present)
-        ending = Activity.STOP_SYSTEM if site.is_new else restoration or Activity.AWAIT_UPDATES
-        closing_activities = [ending, Activity.REPORT]
-        timetable.expect(_list_activities(present, missing, closing_activities, suspends_backstop=suspends_backstop))
+        changes_chain = suspends_backstop or missing[-1][1].validators != present.validators
+        ending = Activity.STOP_SYSTEM if site.is_new else Activity.RESTORE if changes_chain else Activity.ADD_TRAINERS
+        opening = [Activity.SUSPEND_BACKSTOP] if suspends_backstop else []
+        steps = list_step_activities(present, (step for _, step in missing))
+        timetable.expect([*opening, Activity.CONNECT, *steps, ending, Activity.REPORT])
         say(f"{show_count(len(missing), 'measurement')} to make. This takes {timetable.describe_time_left()}.")
 
-        # The stack restores the nodes before the backstop, because only a block can change a rule.
+        # The stack unwinds backwards. Trainers return first, because only a block can change a rule.
+        if not site.is_new:
+            stack.enter_context(restoring(site.scaler, say, plan.ready_timeout_s))
         if suspends_backstop:
             stack.callback(_report_changed_rules, site, state, say)
             stack.enter_context(suspending_backstop(site.backstop, state.params, timetable, say))
-        if not site.is_new:
-            stack.enter_context(restoring(site.scaler, say, plan.ready_timeout_s))
-        stack.callback(timetable.begin, ending, "Stopping the system" if site.is_new else "Restoring the nodes")
+            stack.enter_context(restoring(site.scaler, say, plan.ready_timeout_s, ("trainer",)))
+        stack.callback(timetable.begin, ending, "Stopping the system" if site.is_new else "Restoring the system")
 
         timetable.begin(Activity.CONNECT)
         bench = stack.enter_context(open_bench(site, state.genesis, plan, timetable, say))
@@ -105,18 +106,6 @@ def _measure(
         except BaseException:
             timetable.expect(())  # the estimate would count the measurements that no longer take place
             raise
-
-
-def _list_activities(
-    present: LoadStep,
-    missing: Sequence[tuple[int, LoadStep]],
-    closing_activities: Sequence[Activity],
-    *,
-    suspends_backstop: bool,
-) -> list[Activity]:
-    switches = [Activity.SWITCH_BACKSTOP] * 2 if suspends_backstop else []
-    steps = list_step_activities(present, (step for _, step in missing))
-    return [*switches, Activity.CONNECT, *steps, *closing_activities]
 
 
 def _read_state(site: LoadTarget) -> ChainState:

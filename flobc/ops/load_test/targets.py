@@ -57,9 +57,9 @@ def read_step(scaler: Scaler) -> LoadStep:
 
 
 @contextmanager
-def restoring(scaler: Scaler, say: Say, timeout_s: float) -> Iterator[None]:
-    """Restore the original numbers of nodes on exit, with retries after transient errors."""
-    before: Mapping[ScaledRole, int] = {role: scaler.get_replicas(role) for role in SCALED_ROLES}
+def restoring(scaler: Scaler, say: Say, timeout_s: float, roles: Sequence[ScaledRole] = SCALED_ROLES) -> Iterator[None]:
+    """Restore the original numbers of these nodes on exit, with retries after transient errors."""
+    before: Mapping[ScaledRole, int] = {role: scaler.get_replicas(role) for role in roles}
     try:
         yield
     finally:

@@ -26,13 +26,14 @@ class Activity(enum.Enum):
     ADD_TRAINERS = enum.auto()
     REMOVE_TRAINERS = enum.auto()
     CHANGE_VALIDATORS = enum.auto()
-    SWITCH_BACKSTOP = enum.auto()
+    SUSPEND_BACKSTOP = enum.auto()
     AWAIT_UPDATES = enum.auto()
     WARM_UP = enum.auto()
     READ_METRICS = enum.auto()
     MEASURE = enum.auto()
     DRAIN = enum.auto()
     CHECK = enum.auto()
+    RESTORE = enum.auto()
     REPORT = enum.auto()
 
 
@@ -47,7 +48,8 @@ _PARTS = {
         Activity.CHANGE_VALIDATORS,
         Activity.AWAIT_UPDATES,
     ),
-    "turning the backstop off and on": (Activity.SWITCH_BACKSTOP,),
+    "turning the backstop off": (Activity.SUSPEND_BACKSTOP,),
+    "restoring nodes and rules": (Activity.RESTORE,),
     "checks": (Activity.CONNECT, Activity.READ_METRICS, Activity.DRAIN, Activity.CHECK),
     "the report": (Activity.REPORT,),
 }
@@ -58,10 +60,11 @@ USUAL_LOCAL_S: Mapping[Activity, float] = {
     Activity.ADD_TRAINERS: 10,
     Activity.REMOVE_TRAINERS: 2,
     Activity.CHANGE_VALIDATORS: 15,
-    Activity.SWITCH_BACKSTOP: 2,
+    Activity.SUSPEND_BACKSTOP: 2,
     Activity.AWAIT_UPDATES: 2,
     Activity.READ_METRICS: 0.5,
     Activity.CHECK: 2,
+    Activity.RESTORE: 25,
     Activity.REPORT: 5,
 }
 """Seconds for processes on two cores. Most of a node's start is the import of torch."""
@@ -69,8 +72,9 @@ USUAL_RELEASE_S: Mapping[Activity, float] = {
     **USUAL_LOCAL_S,
     Activity.ADD_TRAINERS: 15,
     Activity.REMOVE_TRAINERS: 5,
-    Activity.CHANGE_VALIDATORS: 50,
-    Activity.SWITCH_BACKSTOP: 50,
+    Activity.CHANGE_VALIDATORS: 60,
+    Activity.SUSPEND_BACKSTOP: 60,
+    Activity.RESTORE: 90,
     Activity.READ_METRICS: 1,
     Activity.CHECK: 4,
 }

@@ -309,6 +309,11 @@ class RunResult:
             describe_notice(notice, Annotations(self.names, sites=self.site_nodes)) for notice in self.list_notices()
         ]
 
+    @property
+    def has_converged(self) -> bool:
+        """Whether the model is good and no longer improved in the last rounds (`flobc docs notices`)."""
+        return bool(self._watch.find_convergence())
+
     def list_notices(self) -> list[Notice]:
         """Return ``notices`` as objects."""
         absent = compute_attendance(self.state.params, self.state.core).list_notices()

@@ -25,8 +25,8 @@ from flobc.analysis.problem_notices import (
     encode_symptoms,
     find_notices,
     list_sentences,
-    read_notices,
     read_symptoms,
+    read_watch,
 )
 from flobc.analysis.site_table import WINDOW
 from flobc.chain.annotations import Annotations
@@ -294,7 +294,9 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
 
 def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
     (finding,) = check_notices(
-        read_notices(LightClient(honest.state.genesis), honest.open_chain().block, ROUNDS), ROUNDS, Annotations()
+        read_watch(LightClient(honest.state.genesis), honest.open_chain().block, ROUNDS).list_notices(),
+        ROUNDS,
+        Annotations(),
     )
     assert finding.level == "ok"
 

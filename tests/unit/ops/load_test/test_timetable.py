@@ -26,7 +26,7 @@ def test_validators_change_once_for_each_of_their_numbers() -> None:
 
 def test_the_default_plan_is_expected_to_end_within_a_quarter_of_an_hour() -> None:
     steps = [step for _, step in DEFAULT.list_sweep(4)]
-    changes = [Activity.SWITCH_BACKSTOP, Activity.CHANGE_VALIDATORS, Activity.SWITCH_BACKSTOP]
+    changes = [Activity.SUSPEND_BACKSTOP, Activity.RESTORE]
     timetable = Timetable(DEFAULT, USUAL_RELEASE_S, print)
     timetable.expect([*list_step_activities(LoadStep(trainers=4, validators=4), steps), *changes])
     assert timetable.describe_time_left() == "about 12 minutes"

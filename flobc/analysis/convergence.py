@@ -1,0 +1,161 @@
+"""Decide whether a chain's model has converged, and say how to end the training and export the best model.
+
+**Theory of operation.** A loss that no longer falls can mean two things: the model is finished, or it is stuck. So
+``has_converged`` also requires that neither known cause of a stall shows in the last ``BLOCKS`` blocks:
+
+- Attackers that cancel the others' updates, and a learning rate that is too low, leave most scores far from 0.
+- A learning rate that is too high leaves a poor model, whose loss jumps or whose steps the backstop shortens.
+
+In doubt, the answer is no. Convergence is no fault, so it is not a notice. It has no effect on the chain.
+
+**Source**: `flobc docs notices` has the measurements behind the numbers.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean, median, median_high
+from typing import NamedTuple
+
+from flobc.chain.annotations import Annotations
+from flobc.chain.local_system_directory import is_system_directory
+from flobc.chain.run_directory import is_run_directory
+from flobc.protocol.blocks import Backstop, Block
+from flobc.protocol.genesis import SCORE_ONE
+
+BLOCKS = 60
+"""With 40, digits counted as converged while its loss still had a fifth to a third to lose."""
+_MIN_MEASURED = 3 * BLOCKS // 4
+"""A block without usable updates has no measurement. A chain with many such blocks has another problem."""
+_LEAST_FALL = 0.02
+"""A loss still falls if it loses this part of itself, or of its distance from a constant answer's if that is less."""
+_NEGLIGIBLE_LOSS = 0.001
+"""A smaller fall never counts, because a loss near 0 can halve again and again."""
+_MAX_SCORE = 0.5
+"""Converged chains had mean scores below 0.35. Those that attackers or a low rate held back had 0.65 and more."""
+_GOOD_LOSS = 0.25
+"""Below this, a model is good even if its loss jumps. Digits that a high rate had spoiled stayed above 0.3."""
+_GOOD_MASKED_LOSS = 0.1
+"""Masked updates have no scores, so only a very good model shows that no attacker holds it back."""
+_LEARNT_LOSS = 0.95
+"""Weak predictors beat a constant answer by a tenth."""
+_STEADY_RANGE = 0.05
+"""The loss of a weak predictor that has converged varies by less than this part of itself."""
+_STEADY_BACKSTOPS = 0.25
+"""With a rate that is too high, the loss can be steady only because the backstop shortens most steps."""
+
+
+class Progress(NamedTuple):
+    """What one block says about the training.
+
+    Attributes:
+        configured_at: The block that appointed its validators and params.
+        loss: The validators' median loss of the parent's model, where a constant answer has 1.
+        score: The median score of its updates, from -1 to 1; None if they are masked.
+        has_backstop: Whether the backstop shortened or cancelled its step.
+    """
+
+    configured_at: int
+    loss: float
+    score: float | None
+    has_backstop: bool
+
+
+def read_progress(block: Block, losses: Sequence[float]) -> Progress | None:
+    """Return what a block with these validators' ``losses`` says, or None without any, as without joint scoring."""
+    if not losses:
+        return None
+    scores = [block.body.decisions[index].score / SCORE_ONE for index in block.body.scored]
+    score = median_high(scores) if scores else None
+    return Progress(block.header.configured_at, median_high(losses), score, block.header.backstop > Backstop.PLAIN_STEP)
+
+
+def has_converged(recent: Sequence[Progress | None]) -> bool:
+    """Return whether the model is good and no longer improves. ``recent`` has an item for each of the last blocks."""
+    measured = [progress for progress in recent[-BLOCKS:] if progress is not None]
+    if len(recent) < BLOCKS or len(measured) < _MIN_MEASURED:
+        return False
+    # Other validators have other data, and other rules may end a stall.
+    if measured[0].configured_at != measured[-1].configured_at:
+        return False
+
+    # The usual new loss is compared with the lowest old one, so that noise does not look like progress.
+    half = len(measured) // 2
+    lowest = min(progress.loss for progress in measured[:half])
+    level = median(progress.loss for progress in measured[half:])
+    if lowest - level > max(_NEGLIGIBLE_LOSS, _LEAST_FALL * min(level, 1 - level)):
+        return False
+
+    scores = [progress.score for progress in measured if progress.score is not None]
+    if not scores:
+        return level < _GOOD_MASKED_LOSS
+    return abs(fmean(scores)) < _MAX_SCORE and (level < _GOOD_LOSS or _is_steady(measured))
+
+
+def _is_steady(measured: Sequence[Progress]) -> bool:
+    """Return whether a model that is far from perfect has learnt something, and full steps keep its loss level."""
+    highest = max(progress.loss for progress in measured)
+    lowest = min(progress.loss for progress in measured)
+    backstop_share = fmean(progress.has_backstop for progress in measured)
+    return highest < _LEARNT_LOSS and highest - lowest < _STEADY_RANGE * highest and backstop_share < _STEADY_BACKSTOPS
+
+
+@dataclass(frozen=True)
+class ChainCommands:
+    """How commands name one chain.
+
+    Attributes:
+        location: The arguments of ``flobc model export`` that name it.
+        ending: A sentence on how to end its training, with ``HEIGHT`` for the last block; empty if there is none.
+    """
+
+    location: str
+    ending: str = ""
+
+
+_END_RELEASE = "helm upgrade {} CHART -n {} --reuse-values --set rounds=HEIGHT"
+_END_SYSTEM = "flobc up --dir {} --rounds HEIGHT"
+ANY_CHAIN = ChainCommands(
+    "PATH",
+    f"End a Helm release's training with `{_END_RELEASE.format('RELEASE', 'NAMESPACE')}`, and a local system's with "
+    f"`{_END_SYSTEM.format('DIR')}`.",
+)
+"""For a service, which does not know how it was started."""
+
+
+def build_release_commands(name: str, namespace: str) -> ChainCommands:
+    """Return the commands for a Helm release."""
+    ending = f"End the training with `{_END_RELEASE.format(name, namespace)}`."
+    return ChainCommands(f"--release {name} -n {namespace}", ending)
+
+
+def find_commands(path: Path | None) -> ChainCommands:
+    """Return the commands for the system, run or export at ``path``; None stands for a chain at ledgers."""
+    if path is None:
+        return ANY_CHAIN
+    location = shlex.quote(str(path))
+    if path.is_dir() and is_system_directory(path):
+        return ChainCommands(location, f"End the training with `{_END_SYSTEM.format(location)}`.")
+    if path.is_dir() and is_run_directory(path):
+        return ChainCommands(location, "Ctrl-C ends the run, and --patience ends a new one by itself.")
+    return ChainCommands(location)
+
+
+def describe_convergence(height: int, commands: ChainCommands, annotations: Annotations) -> str:
+    """Return that the model has converged at this height, and what to do.
+
+    Args:
+        height: The chain's newest block.
+        commands: How to name the chain.
+        annotations: Say whether the training has ended already, or is a study's, which its sites have fixed.
+    """
+    finding = f"The model has converged: the validators' loss has not fallen in the {BLOCKS} blocks up to {height}."
+    if annotations.study is not None:
+        return finding
+    has_ended = annotations.rounds is not None and height >= annotations.rounds
+    ending = "" if has_ended else commands.ending.replace("HEIGHT", str(height))
+    export = f"Export the best model with `flobc model export {commands.location} --height best --out model`."
+    return " ".join(filter(None, (finding, ending, export)))
