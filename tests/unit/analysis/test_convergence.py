@@ -7,17 +7,23 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
+import httpx
 import pytest
 
 from flobc import RunResult, run
 from flobc.analysis.convergence import ANY_CHAIN, BLOCKS, Progress, describe_convergence, has_converged
 from flobc.analysis.problem_notices import BlockSymptoms, find_notices
 from flobc.chain.annotations import Annotations
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.main import main
+from flobc.explorer.server import WebServer
+from flobc.explorer.state import Explorer
 from flobc.ops.doctor import CONVERGENCE, CheckResult, check_run
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.runtime.chain_metrics import ChainMetrics
+from tests.support.waiting import PATIENCE_S
 from tests.unit.analysis.test_notices import NotingMeter
+from tests.unit.explorer.test_explorer_directory import wait_for
 
 
 def build(loss: Callable[[int], float], score: float | None = 0.05, *, has_backstop: bool = False) -> list[Progress]:
@@ -67,7 +73,9 @@ def test_a_release_s_doctor_names_the_release_and_an_ended_one_only_the_export()
     assert "`helm upgrade lab CHART -n ml --reuse-values --set rounds=90`" in running
     assert "flobc up" not in running
     ended = release_doctor.name_release(in_pod, release, 90).message
-    assert ended.endswith("90. Export the best model with `flobc model export --release lab -n ml --height best --out model`.")
+    assert ended.endswith(
+        "90. Export the best model with `flobc model export --release lab -n ml --height best --out model`."
+    )
 
 
 @pytest.fixture(scope="module")
@@ -92,6 +100,22 @@ def test_commands_say_it_without_a_warning_and_their_export_works(
     monkeypatch.chdir(tmp_path)
     assert main(finding.message.split("`")[1].split()[1:]) == 0
     assert (tmp_path / "model").exists()
+
+
+@pytest.mark.slow
+def test_the_explorer_says_it_without_the_path(converged: RunResult) -> None:
+    assert converged.directory is not None
+    annotations = find_annotations(converged.directory)
+    explorer = Explorer(converged.open_chain(), is_trusted=True, annotations=annotations)
+    server = WebServer(explorer)
+    try:
+        address = server.start("127.0.0.1:0")
+        wait_for(lambda: explorer.index.height == converged.state.height)
+        page = httpx.get(address, timeout=PATIENCE_S).text
+    finally:
+        server.stop()
+    assert "The model has converged" in page
+    assert "<code>flobc model export DIR --height best --out model</code>" in page
 
 
 def test_a_service_logs_it_once_and_sets_the_metric(converged: RunResult, caplog: pytest.LogCaptureFixture) -> None:

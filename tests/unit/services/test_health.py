@@ -34,7 +34,7 @@ from flobc.runtime.health_issues import FILE_NAME, HealthIssues
 from flobc.runtime.participation_monitor import Participation, compute_quiet_span
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_pool import ScoringProcesses, _explain
-from tests.support.dialogue import Chain, build_params
+from tests.support.dialogue import Chain, build_joint_params, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -228,6 +228,25 @@ def test_the_doctor_sees_in_the_chain_who_is_missing(chain: Chain) -> None:
     assert short_id(chain.trainers[ABSENT].public_key) in trainers.message
     silent = short_id(chain.validators[3].public_key)
     assert validators.message == f"3 of 4 voted in the last 20 blocks; see the logs of {silent}."
+
+
+def test_steps_that_the_backstop_cancels_are_not_blamed_on_trainers(caplog: pytest.LogCaptureFixture) -> None:
+    """JOINT-9."""
+    chain = Chain(params=build_joint_params())
+    participation, _, _ = watch(chain, 0)
+    span = compute_quiet_span(chain.state.params.sync)
+    for _ in range(span + 1):
+        participation.on_published(chain.state.height)
+        chain.fix_updates()
+        while chain.state.scoring is not None:
+            chain.assess(model=9.0)
+        chain.commit()
+        participation.on_block(chain.state)
+
+    trainers, steps, _ = ask_doctor(chain)
+    assert (trainers.level, steps.level) == ("ok", "ok")
+    assert steps.message.startswith(f"{span} of the last {span} blocks took no step: the backstop cancelled it")
+    assert "was accepted" not in caplog.text
 
 
 def test_the_doctor_does_not_count_a_trainer_of_a_young_chain_that_sent_nothing() -> None:
