@@ -120,8 +120,11 @@ def describe_conclusion(measurements: Sequence[Measurement], max_machine_share: 
 def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> str:
     subject = f"For {show_count(trainers, 'trainer')}"
     rule = "Every validator scores every update, so more do not share the work; run 4 to tolerate a faulty one."
-    if len(steps) < 2 or not is_equal_work([compute_work(repeats) for repeats in steps.values()]):
-        return f"{rule} {subject}, their effect on the speed is not measured, because no two steps are comparable."
+    unknown = f"{rule} {subject}, their effect on the speed is not measured"
+    if len(steps) < 2:
+        return f"{unknown}: that takes two steps which no machine, deadline or interval limits."
+    if not is_equal_work([compute_work(repeats) for repeats in steps.values()]):
+        return f"{unknown}, because no two steps are comparable."
     few = min(steps)
     many = max(steps)
     change = _estimate_change(steps[few], steps[many])

@@ -332,7 +332,7 @@ def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
     if not is_equal_work([point.work for point in select_fitted(results.points)]):
         return words
     if fit is None:
-        return f"{words} Too few points to find the saturating ratio: it takes three different numbers of trainers."
+        return f"{words} Too few points to find the saturating ratio: it takes three unmarked numbers of trainers."
     if not math.isfinite(fit.knee):
         return f"{words} No saturation: each trainer adds as much throughput as the first one."
     if results.saturated is None:  # the knee would be an extrapolation, often of noise

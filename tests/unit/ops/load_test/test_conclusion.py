@@ -44,10 +44,10 @@ def test_what_limits(repeats: list[Measurement], limit: str) -> None:
         ((1.0, 1.0, 1.0), {}, "run 4 validators: 4 instead of 1 change the throughput by +100%"),
         ((1.0, 2.0, 3.0), {}, "is uncertain"),
         ((1.0,), {}, "needs more repeats"),
-        ((1.0, 1.0), {"machine_share": 0.9}, "no two steps are comparable"),
-        ((1.0, 1.0), {"deadlines": 1}, "no two steps are comparable"),
+        ((1.0, 1.0), {"machine_share": 0.9}, "not measured: that takes two steps"),
+        ((1.0, 1.0), {"deadlines": 1}, "not measured: that takes two steps"),
         ((4.0, 4.0), {"passes": 12}, "no two steps are comparable"),
-        ((1.0, 1.0), {"trainers": 5}, "no two steps are comparable"),
+        ((1.0, 1.0), {"trainers": 5}, "not measured: that takes two steps"),
     ],
 )
 def test_how_many_validators(rounds_s: tuple[float, ...], changes: dict[str, Any], words: str) -> None:
