@@ -1,9 +1,9 @@
-"""Say how each trainer fared in the last rounds: its weight, when its updates arrived, and how often they were late."""
+"""Say how each trainer fared in the last rounds: its weight, when its updates arrived, and how late they were."""
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Mapping
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from statistics import fmean
 
@@ -14,9 +14,9 @@ from flobc.protocol.parameter_fields import compute_lower_median
 
 @dataclass(frozen=True)
 class _Round:
-    """One block: who should have sent an update, when those from its parent's model arrived, and who made its step."""
+    """One block: how far each trainer was behind, when the updates of its round arrived, and who made its step."""
 
-    expected: frozenset[bytes]
+    lags: Mapping[bytes, int]
     arrivals_s: Mapping[bytes, float]
     shares: Mapping[bytes, float]
 
@@ -36,9 +36,11 @@ class RecentRounds:
         """
         arrivals_s: dict[bytes, float] = {}
         shares: dict[bytes, float] = defaultdict(float)
+        staleness: dict[bytes, int] = {}
         total = sum(decision.share for decision in block.body.decisions)
         for decision, counted in zip(block.body.decisions, block.body.votes, strict=True):
             trainer = decision.trainer
+            staleness[trainer] = min(decision.staleness, staleness.get(trainer, decision.staleness))
             if decision.share:
                 shares[trainer] += decision.share / total
             # A stale update was begun in an earlier round, so its time says nothing about this one.
@@ -46,25 +48,30 @@ class RecentRounds:
                 arrival_s = compute_lower_median([vote.elapsed_ms for vote in counted.votes]) / 1000
                 arrivals_s[trainer] = min(arrival_s, arrivals_s.get(trainer, arrival_s))
 
-        senders = (decision.trainer for decision in block.body.decisions)
-        self._rounds.append(_Round(frozenset(expected).union(senders), arrivals_s, shares))
+        # A trainer without an update in this block falls behind by one more round.
+        earlier_lags = self._rounds[-1].lags if self._rounds else {}
+        lags = {trainer: earlier_lags.get(trainer, 0) + 1 for trainer in expected} | staleness
+        self._rounds.append(_Round(lags, arrivals_s, shares))
 
     def compute_weights(self) -> dict[bytes, float]:
         """Return each trainer's mean share of a step, from 0 to 1. Blocks without a step do not count."""
         steps = [each for each in self._rounds if each.shares]
-        trainers = {trainer for each in steps for trainer in each.expected}
+        trainers = {trainer for each in steps for trainer in each.lags}
         return {trainer: fmean(each.shares.get(trainer, 0.0) for each in steps) for trainer in trainers}
 
     def compute_arrivals_s(self) -> dict[bytes, float]:
         """Return the mean seconds from a round's start until a trainer's first update for that round arrived."""
-        arrivals_s: dict[bytes, list[float]] = defaultdict(list)
-        for each in self._rounds:
-            for trainer, arrival_s in each.arrivals_s.items():
-                arrivals_s[trainer].append(arrival_s)
-        return {trainer: fmean(own_s) for trainer, own_s in arrivals_s.items()}
+        return _average(each.arrivals_s for each in self._rounds)
 
-    def compute_late_shares(self) -> dict[bytes, float]:
-        """Return the share of a trainer's rounds that closed without an update that it had made for them."""
-        expected = Counter(trainer for each in self._rounds for trainer in each.expected)
-        in_time = Counter(trainer for each in self._rounds for trainer in each.arrivals_s)
-        return {trainer: 1 - in_time[trainer] / rounds for trainer, rounds in expected.items()}
+    def compute_lags(self) -> dict[bytes, float]:
+        """Return by how many rounds a trainer's newest update was behind when a round closed, on average."""
+        return _average(each.lags for each in self._rounds)
+
+
+def _average(rounds: Iterable[Mapping[bytes, float]]) -> dict[bytes, float]:
+    """Return each trainer's mean over the rounds in which it has a value."""
+    values: dict[bytes, list[float]] = defaultdict(list)
+    for by_trainer in rounds:
+        for trainer, value in by_trainer.items():
+            values[trainer].append(value)
+    return {trainer: fmean(own) for trainer, own in values.items()}

@@ -162,7 +162,7 @@ class TrustGauges:
 
         self._set_by_trainer("flobc_trainer_weight_ratio", self._rounds.compute_weights())
         self._set_by_trainer("flobc_trainer_arrival_seconds", self._rounds.compute_arrivals_s())
-        self._set_by_trainer("flobc_trainer_late_ratio", self._rounds.compute_late_shares())
+        self._set_by_trainer("flobc_trainer_lag_rounds", self._rounds.compute_lags())
 
     def _set_by_trainer(self, metric: str, values: Mapping[bytes, float]) -> None:
         """Set a gauge for exactly these trainers, so that the line of one that has left ends."""

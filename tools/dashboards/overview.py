@@ -148,10 +148,9 @@ WAITING = Row(
     ),
     Panel(
         "Whose updates are late",
-        "Share of the last ten rounds that closed without an update that the trainer had made for them. Under ssp and "
-        "bap, a late update counts less in a later round. Under bsp, it is lost.",
-        _by_trainer("flobc_trainer_late_ratio"),
-        unit="percentunit",
+        "Rounds by which each trainer's newest update is behind; the mean of ten blocks. 0 if rounds wait for it. "
+        "Under ssp and bap, a late update counts less in a later round. Under bsp, it is lost.",
+        _by_trainer("flobc_trainer_lag_rounds"),
     ),
 )
 DASHBOARD = Dashboard(

@@ -154,8 +154,8 @@ LEARNING = (
         ("trainer",),
     ),
     Metric(
-        "flobc_trainer_late_ratio",
-        "Share of a trainer's rounds among the last ten that closed without an update that it had made for them.",
+        "flobc_trainer_lag_rounds",
+        "Rounds by which a trainer's newest update was behind when a round closed; the mean of the last ten blocks.",
         ("trainer",),
     ),
     Metric(

@@ -35,11 +35,11 @@ def test_a_stale_update_has_weight_but_is_late_and_has_no_arrival(template: Bloc
     rounds = RecentRounds()
     expected = (FAST, SLOW, SILENT)
     rounds.add(build_block(template, {FAST: (0, 100, 2), SLOW: (0, 900, 2)}), expected)
-    rounds.add(build_block(template, {FAST: (0, 300, 3), SLOW: (1, 5, 1)}), expected)
+    rounds.add(build_block(template, {FAST: (0, 300, 3), SLOW: (3, 5, 1)}), expected)
 
     assert rounds.compute_weights() == {FAST: 0.625, SLOW: 0.375, SILENT: 0}
     assert rounds.compute_arrivals_s() == pytest.approx({FAST: 0.2, SLOW: 0.9})
-    assert rounds.compute_late_shares() == {FAST: 0, SLOW: 0.5, SILENT: 1}
+    assert rounds.compute_lags() == {FAST: 0, SLOW: 1.5, SILENT: 1.5}
 
 
 def test_blocks_without_a_step_give_no_weight_and_a_trainer_that_left_is_forgotten(template: Block) -> None:
@@ -49,4 +49,4 @@ def test_blocks_without_a_step_give_no_weight_and_a_trainer_that_left_is_forgott
         rounds.add(build_block(template, {FAST: (0, 100, 0)}), (FAST,))
 
     assert rounds.compute_weights() == {}
-    assert rounds.compute_late_shares() == {FAST: 0}
+    assert rounds.compute_lags() == {FAST: 0}
