@@ -1,5 +1,5 @@
 # More trainers, then fewer validators, for a Helm release or a running system, which keeps its own task.
-# The warm-ups and measurements take 6 minutes. Only one step has fewer validators than `make up`, because a validator
+# The warm-ups and measurements take 5 minutes. Only one step has fewer validators than `make up`, because a validator
 # that returns must first read all blocks that it has missed.
 name: More trainers, then fewer validators
 steps:
@@ -9,4 +9,4 @@ steps:
   - {trainers: 6, validators: 1}
 repeats: 3
 warm_up: {seconds: 5}
-measure: {seconds: 25}
+measure: {seconds: 20}
