@@ -13,16 +13,12 @@ In doubt, the answer is no. Convergence is no fault, so it is not a notice. It h
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from statistics import fmean, median, median_high
 from typing import NamedTuple
 
 from flobc.chain.annotations import Annotations
-from flobc.chain.local_system_directory import is_system_directory
-from flobc.chain.run_directory import is_run_directory
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.genesis import SCORE_ONE
 
@@ -117,11 +113,11 @@ class ChainCommands:
 
 
 _END_RELEASE = "helm upgrade {} CHART -n {} --reuse-values --set rounds=HEIGHT"
-_END_SYSTEM = "flobc up --dir {} --rounds HEIGHT"
+END_SYSTEM = "flobc up --dir {} --rounds HEIGHT"
 ANY_CHAIN = ChainCommands(
     "PATH",
     f"End a Helm release's training with `{_END_RELEASE.format('RELEASE', 'NAMESPACE')}`, and a local system's with "
-    f"`{_END_SYSTEM.format('DIR')}`.",
+    f"`{END_SYSTEM.format('DIR')}`.",
 )
 """For a service, which does not know how it was started."""
 
@@ -130,18 +126,6 @@ def build_release_commands(name: str, namespace: str) -> ChainCommands:
     """Return the commands for a Helm release."""
     ending = f"End the training with `{_END_RELEASE.format(name, namespace)}`."
     return ChainCommands(f"--release {name} -n {namespace}", ending)
-
-
-def find_commands(path: Path | None) -> ChainCommands:
-    """Return the commands for the system, run or export at ``path``; None stands for a chain at ledgers."""
-    if path is None:
-        return ANY_CHAIN
-    location = shlex.quote(str(path))
-    if path.is_dir() and is_system_directory(path):
-        return ChainCommands(location, f"End the training with `{_END_SYSTEM.format(location)}`.")
-    if path.is_dir() and is_run_directory(path):
-        return ChainCommands(location, "Ctrl-C ends the run, and --patience ends a new one by itself.")
-    return ChainCommands(location)
 
 
 def describe_convergence(height: int, commands: ChainCommands, annotations: Annotations) -> str:

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.directory_locks import find_holder, validate_unused
-from flobc.analysis.convergence import describe_convergence, find_commands
+from flobc.analysis.convergence import describe_convergence
+from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import list_sentences
 from flobc.analysis.sample_masks import MASKS, SampleMasks, save_masks
 from flobc.analysis.site_table import describe_cells, list_cells

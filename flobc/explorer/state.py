@@ -16,7 +16,8 @@ from markupsafe import Markup
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.advice import Advice, list_advice
-from flobc.analysis.convergence import ANY_CHAIN, describe_convergence, find_commands
+from flobc.analysis.convergence import ANY_CHAIN, describe_convergence
+from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import Notice
 from flobc.analysis.site_table import describe_cells, list_cells
 from flobc.analysis.site_tests import SiteTests

@@ -39,7 +39,8 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
-from flobc.analysis.convergence import describe_convergence, find_commands
+from flobc.analysis.convergence import describe_convergence
+from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import Notice, NoticeWatch, list_sentences, read_watch
 from flobc.analysis.site_table import WINDOW
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 from flobc.adapters.filesystem.directory_locks import find_holder
 from flobc.analysis.absences import Attendance, read_attendance
-from flobc.analysis.convergence import ChainCommands, build_release_commands, describe_convergence, find_commands
+from flobc.analysis.convergence import ChainCommands, build_release_commands, describe_convergence
+from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import NoticeWatch, describe_notice, describe_site_table, list_sentences
 from flobc.chain.annotations import Annotations
 from flobc.chain.block_checks import read_certified_block
