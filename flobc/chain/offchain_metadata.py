@@ -13,7 +13,7 @@ from flobc.chain.annotations import Annotations, SiteNodes
 from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.run_directory import SITE_NODES, is_run_directory, load_genesis, load_settings
 from flobc.chain.seeded_keys import derive_identity
-from flobc.config.attack_notation import name_attackers
+from flobc.config.attack_notation import choose_slowdowns, name_attackers
 from flobc.config.process_names import name_by_number
 from flobc.errors import DataError, UsageError
 from flobc.text.formatting import show_text
@@ -38,22 +38,37 @@ def find_annotations(path: Path) -> Annotations:
     genesis = load_genesis(path)
     settings = load_settings(path, genesis.params)
     sites = load_sites(path)
-    try:
-        attackers = name_attackers(settings.attacks, settings.trainers, [site.name for site in sites])
-    except UsageError:  # without the file of the sites, their names say nothing, but the chain can still be shown
-        attackers = {}
-
     is_system = is_system_directory(path)
+    site_names = [site.name for site in sites]
+    try:
+        attackers = name_attackers(settings.attacks, settings.trainers, site_names)
+        slowdowns = choose_slowdowns(load_plan(path).slowdowns if is_system else (), settings.trainers, site_names)
+    except UsageError:  # without the file of the sites, their names say nothing, but the chain can still be shown
+        attackers, slowdowns = {}, {}
+
+    unusual = attackers.keys() | slowdowns.keys()
     if sites:
         keys = {index: site.trainer for index, site in enumerate(sites)}
     elif is_system:  # its keys are secret, but its genesis names the trainers by their numbers
         by_name = {name: key for key, name in genesis.names.items()}
-        keys = {index: by_name[name] for index in attackers if (name := name_by_number("trainer", index)) in by_name}
+        keys = {index: by_name[name] for index in unusual if (name := name_by_number("trainer", index)) in by_name}
     else:
-        keys = {index: derive_identity(settings.seed, "trainer", index).public_key for index in attackers}
+        keys = {index: derive_identity(settings.seed, "trainer", index).public_key for index in unusual}
 
     attacks = {keys[index]: attack for index, attack in attackers.items() if index in keys}
-    return Annotations(genesis.names, attacks, find_last_height(path), None if is_system else path, sites=sites)
+    if not is_system:
+        return Annotations(genesis.names, attacks, find_last_height(path), path, sites=sites)
+
+    experiment = {
+        genesis.names[keys[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))
+        for index in sorted(unusual & keys.keys())
+    }
+    return Annotations(genesis.names, attacks, find_last_height(path), sites=sites, experiment=experiment)
+
+
+def _describe_behaviour(attack: str | None, slowdown: float | None) -> str:
+    slower = None if slowdown is None else f"{slowdown:g} times slower"
+    return ", ".join(filter(None, (attack, slower)))
 
 
 def save_sites(root: Path, sites: Sequence[SiteNodes]) -> None:

@@ -26,6 +26,7 @@ EXAMPLES = {path.name.removesuffix("-values.yaml"): path for path in sorted((CHA
     "production": CHART / "values-production.yaml",
 }
 """Values files that are tried: those beside the chart, and those of ``k8s/``."""
+SANDBOX = sorted((ROOT / "k8s" / "sandbox").glob("*.yaml"))
 
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """libyaml is ten times faster, but PyYAML may have been built without it."""

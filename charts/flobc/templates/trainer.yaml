@@ -21,7 +21,11 @@ kind: StatefulSet
 metadata:
   name: {{ $set.name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
-  annotations: {{- include "flobc.fixedAnnotation" . | nindent 4 }}
+  annotations:
+    {{- include "flobc.fixedAnnotation" . | nindent 4 }}
+    {{- with include "flobc.describeExperiment" $set.group }}
+    flobc/experiment: {{ . | quote }} # for flobc explorer --release
+    {{- end }}
 spec:
   serviceName: {{ $name | quote }}
   {{- with include "flobc.replicas" (dict "root" . "kind" "StatefulSet" "name" $set.name "count" (int $set.count) "keep" (and $set.isRest (eq .Values.scaling "external"))) }}

@@ -32,6 +32,7 @@ KAFKA_PORT = 9092
 METRICS_PORT = 9100
 """The ports in the chart."""
 _CHART = "app.kubernetes.io/name"
+_EXPERIMENT = "flobc/experiment"
 _SITE_CHART = "flobc-site"
 
 
@@ -44,6 +45,7 @@ class Workload:
         config_maps: The ConfigMap of each volume that is one, by the volume's name.
         claims: The names of the volumes of which each pod has its own.
         party: The party whose data its pods have, if the release has ``data.parties``.
+        experiment: What its trainers do on purpose, if they are a group with an attack or a slowdown.
     """
 
     name: str
@@ -54,6 +56,7 @@ class Workload:
     config_maps: Mapping[str, str] = field(default_factory=dict)
     claims: tuple[str, ...] = ()
     party: str | None = None
+    experiment: str | None = None
 
 
 @dataclass(frozen=True)
@@ -114,6 +117,12 @@ class Release:
     def list_workloads(self) -> list[Workload]:
         """Return the StatefulSets and Deployments."""
         return [_read_workload(each) for each in self._list_workloads()]
+
+    def describe_experiment(self) -> dict[str, str]:
+        """Return the attack or slowdown of each pod that has one, by the pod's name."""
+        by_set = {each.name: each.experiment for each in self.list_workloads() if each.experiment}
+        pods = self.list_pods() if by_set else []
+        return {pod.name: by_set[owner] for pod in pods if (owner := pod.name.rpartition("-")[0]) in by_set}
 
     def read_config_map(self, name: str) -> ConfigMap:
         """Return a ConfigMap of the release's namespace."""
@@ -210,6 +219,7 @@ def _read_workload(workload: Any) -> Workload:
         config_maps={volume.name: volume.config_map.name for volume in pod.volumes or () if volume.config_map},
         claims=tuple(claim.metadata.name for claim in claims),
         party=workload.metadata.labels.get(PARTY),
+        experiment=(workload.metadata.annotations or {}).get(_EXPERIMENT),
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -96,6 +97,9 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
     except TransientError:  # the explorer itself waits for the ledgers
         console.warn("No ledger answers, so the pages will lack the chain's study, if it has one; start again later.")
         annotations = Annotations(reader.genesis.names) if location.path is None else find_annotations(location.path)
+    if location.release.name is not None and location.addresses:
+        annotations = replace(annotations, experiment=location.release.found.describe_experiment())
+
     server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations))
     try:
         _announce_and_wait(location.describe(reader), server.start(f"{host}:{port}"), console)

@@ -94,7 +94,7 @@ def _require_founders(client: NamespaceClient, values: ReleaseValues) -> None:
     for trainer in values.list_trainers(values.trainers):
         if trainer.key_entry not in keys:
             raise UsageError(
-                f"genesis.admission is allowlist, and the pod {trainer.pod} is not in the genesis, so it could not "
+                f"genesis.admission is allowlist, and {trainer.name} is not in the genesis, so it could not "
                 "join; restore the trainers, or install another release for a new chain."
             )
 
@@ -111,7 +111,9 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
 
     first_options = list_first_options(values)
     operator_option = [] if operator is None else ["--operator", operator.public_key.hex()]
-    create_chain(root, [*options, *first_options, *operator_option])
+    names = ["--trainer-names", ",".join(trainer.name for trainer in founders)]
+    names += ["--validator-names", ",".join(values.validators)]
+    create_chain(root, [*options, *first_options, *operator_option, *names])
     genesis = load_genesis(root)
     settings = _choose_division_settings(values, load_settings(root, genesis.params))
     division = divide_data(genesis, values, settings, None)

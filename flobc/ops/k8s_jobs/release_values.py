@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from flobc.config.process_names import name_nodes
 from flobc.errors import UsageError
 
 FIXED = "flobc/fixed"
@@ -38,14 +39,12 @@ class Trainer:
     """One trainer of a release.
 
     Attributes:
-        number: It selects the trainer's shard.
-        pod: The name of its pod.
+        name: Its name on the chain: that of its pod, with its number if the pod has several trainers.
         key_entry: The name of its key in the Secret. It contains the group, so that a number that passes to a pod of
             another group does not take the key and the name along.
     """
 
-    number: int
-    pod: str
+    name: str
     key_entry: str
 
 
@@ -88,7 +87,8 @@ class ReleaseValues:
             pod = number // self.per_pod
             owner = next(each for each in reversed(self.trainer_sets) if each.first <= pod)
             prefix = f"trainer-{owner.group}" if owner.group else "trainer"
-            yield Trainer(number, f"{owner.name}-{pod}", f"{prefix}-{number}")
+            (name,) = name_nodes(f"{owner.name}-{pod}", [number], self.per_pod)
+            yield Trainer(name, f"{prefix}-{number}")
 
     def require_same_chain(self, chain: str, annotations: Mapping[str, str]) -> None:
         """Check that no fixed value has changed since the chain in the ConfigMap ``chain`` was created.

@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import json
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -42,7 +43,7 @@ from flobc.chain.local_system_directory import (
     save_plan,
 )
 from flobc.chain.named_code import mark_own, require_startable
-from flobc.chain.offchain_metadata import load_sites, save_sites
+from flobc.chain.offchain_metadata import find_annotations, load_sites, save_sites
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import (
     SITE_NODES,
@@ -176,11 +177,12 @@ def start_system(
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
     if not is_system_directory(root):
+        # A stored plan with a wrong slowdown could never start.
+        choose_slowdowns(slowdowns, settings.trainers, [site.name for site in load_sites(root)])
         plan = _draw_plan(ledgers, settings, trainers_per_process)
         plan = dataclasses.replace(
             plan, keeps_updates=keep_updates, keep_blocks=keep_blocks, slowdowns=tuple(slowdowns)
         )
-        _find_experiment(root, settings, plan)  # a plan with a wrong slowdown could never start
         save_plan(root, plan)
     plan = load_plan(root)
     say("Kafka ...")
@@ -223,41 +225,31 @@ def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role
     require_startable(root)
     program = f"flobc_{role}"
     environment = _build_environment(root, settings, plan, role, index)
-    experiment = _find_experiment(root, settings, plan)
-
-    if role == "trainer" and (variables := experiment.build_variables(plan.list_trainers(index))):
+    if role == "trainer" and (
+        variables := _build_experiment_variables(root, settings, plan, plan.list_trainers(index))
+    ):
         program = EXPERIMENTAL_TRAINER
         environment |= variables
-    elif role == "explorer" and (descriptions := experiment.describe_trainers()):
-        environment["FLOBC_EXPERIMENT"] = json.dumps(descriptions)
+    elif role == "explorer" and (experiment := find_annotations(root).experiment):
+        environment["FLOBC_EXPERIMENT"] = json.dumps(experiment)
     return Launch(get_process(root, role, index), role, program, environment)
 
 
-@dataclasses.dataclass(frozen=True)
-class _Experiment:
-    """The attack and the slowdown of each trainer that has one, by the trainer's number."""
-
-    attacks: dict[int, str]
-    slowdowns: dict[int, float]
-
-    def build_variables(self, trainers: range) -> dict[str, str]:
-        """Return the settings of the experimental program for these trainers; none if they are all ordinary."""
-        variables = {}
-        for name, chosen in (("FLOBC_ATTACKS", self.attacks), ("FLOBC_SLOWDOWNS", self.slowdowns)):
-            if entries := [f"{chosen[trainer]}@[{trainer}]" for trainer in trainers if trainer in chosen]:
-                variables[name] = json.dumps(entries)
-        return variables
-
-    def describe_trainers(self) -> dict[str, str]:
-        """Return what each of these trainers does differently, by its name."""
-        slow = {f"trainer-{trainer}": f"{factor:g} times slower" for trainer, factor in self.slowdowns.items()}
-        return slow | {f"trainer-{trainer}": attack for trainer, attack in self.attacks.items()}
-
-
-def _find_experiment(root: Path, settings: ResolvedSettings, plan: SystemPlan) -> _Experiment:
+def _build_experiment_variables(
+    root: Path, settings: ResolvedSettings, plan: SystemPlan, trainers: range
+) -> dict[str, str]:
+    """Return the settings of the experimental program for these trainers; none if they are all ordinary."""
     sites = [site.name for site in load_sites(root)] if settings.attacks or plan.slowdowns else []
-    attacks = choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites)
-    return _Experiment(attacks, choose_slowdowns(plan.slowdowns, settings.trainers, sites))
+    chosen: dict[str, Mapping[int, object]] = {
+        "FLOBC_ATTACKS": choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites),
+        "FLOBC_SLOWDOWNS": choose_slowdowns(plan.slowdowns, settings.trainers, sites),
+    }
+
+    variables = {}
+    for variable, by_trainer in chosen.items():
+        if entries := [f"{by_trainer[trainer]}@[{trainer}]" for trainer in trainers if trainer in by_trainer]:
+            variables[variable] = json.dumps(entries)
+    return variables
 
 
 def stop_system(root: Path, say: Say) -> list[str]:

@@ -218,7 +218,8 @@ def test_the_trainers_of_an_install_are_founders_and_divide_all_data(api: Api, t
     of_run = resolve_keywords(task="synthetic", trainers=3, partition="dirichlet:0.5")
     assert settings == {"shards": "3", "partition": "dirichlet:0.5", "validator-partition": "iid"}
     assert division.sizes == [len(shard) for shard in build_shards(of_run, get_task("synthetic")).trainers]
-    assert len(load_chain(api, tmp_path).trainers) == 3
+    pods = ["trainer-noisy-0", "trainer-1", "trainer-2", "validator-0"]
+    assert set(load_chain(api, tmp_path).names.values()) == {f"r1-flobc-{pod}" for pod in pods}
 
     # A group's pod gets its own key. A pod outside the group does not get it with the same number.
     mount(tmp_path / "chain", api.get_entries("configmaps", NAMES["CHAIN"]))
@@ -267,7 +268,7 @@ def test_invalid_upgrade_that_moves_private_examples_or_adds_a_stranger(api: Api
 
     for change, words in (
         ({"data": {"shards": 3}}, "whose privacy account does not cover their earlier use"),
-        ({"ratio": "3:1"}, "the pod r1-flobc-trainer-2 is not in the genesis"),
+        ({"ratio": "3:1"}, "r1-flobc-trainer-2 is not in the genesis"),
     ):
         refused = run_genesis_job(api, values | change)
         assert (refused.returncode, words in refused.stderr) == (2, True), refused.stderr

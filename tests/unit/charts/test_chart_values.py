@@ -17,6 +17,7 @@ from tests.support.chart import (
     EXAMPLES,
     LOADER,
     ROOT,
+    SANDBOX,
     Item,
     find,
     get_environment,
@@ -373,7 +374,7 @@ def test_the_files_are_good_yaml() -> None:
     rules = (
         "extends: default\nrules: {line-length: {max: 140}, document-start: disable, braces: {max-spaces-inside: 0}}"
     )
-    files = [CHART / "values.yaml", CHART / "Chart.yaml", *FILES, *EXAMPLES.values()]
+    files = [CHART / "values.yaml", CHART / "Chart.yaml", *FILES, *EXAMPLES.values(), *SANDBOX]
     files += [*(ROOT / "k8s").glob("*.yaml"), *(ROOT / "k8s" / "examples").glob("*.yaml")]
     for path in files:
         actual = list(linter.run(path.read_text(), YamlLintConfig(rules)))

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
+from pathlib import Path
 
 import pytest
 
+from flobc.preparation.resolve import resolve
 from tests.support.chart import (
+    ROOT,
+    SANDBOX,
     Item,
     find,
     get_environment,
@@ -15,6 +20,7 @@ from tests.support.chart import (
     refuse,
     render,
     render_files,
+    yaml,
 )
 from tests.support.command_line import parse_parameters
 
@@ -133,6 +139,17 @@ def test_notes_and_explorer_mark_an_experiment() -> None:
 
     assert "EXPERIMENT" not in render_files({})["NOTES.txt"]
     assert "FLOBC_EXPERIMENT" not in get_environment(get_pod(render({}), "r1-flobc-explorer"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", SANDBOX, ids=lambda path: path.stem)
+def test_the_values_of_the_sandbox_give_a_chain_and_their_page_has_their_commands(path: Path) -> None:
+    arguments = list_genesis_arguments(yaml.safe_load(path.read_text()))
+    resolve(parse_parameters(["ops", "genesis", "--dir", "chain", *arguments]), purpose="system")
+
+    commands = re.findall(r"(?m)^#   (.+)$", path.read_text())
+    assert "\n".join(commands) in (ROOT / "docs" / "operate" / "sandbox.md").read_text()
+    assert commands[0] == f'make up ARGS="-f k8s/sandbox/{path.name}"'
 
 
 PARTIES = [{"name": name, "volume": {"configMap": {"name": name}}} for name in ("north", "south", "east")]

@@ -17,6 +17,7 @@ import pytest
 
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.ledger_server import LedgerServer
+from flobc.adapters.kubernetes import Release, connect
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, main, program
 from flobc.protocol.encoding import encode
 from tests.support.certificates import build_authority, build_tls
@@ -206,6 +207,16 @@ def test_status_and_doctor_say_how_much_data_has_no_trainer(api: KubeApi, capsys
     api.refusals["configmaps"] = 403
     assert main(["status", *OF_RELEASE]) == 0
     assert "Training data without a trainer is not shown: You are not allowed" in capsys.readouterr().err
+
+
+def test_a_local_explorer_learns_which_pods_are_an_experiment(api: KubeApi) -> None:
+    api.add_set("trainer", 1)
+    api.add_group("noisy", 1)
+    api.sets["lab-trainer-noisy"]["metadata"]["annotations"] = {"flobc/experiment": "gaussian"}
+    api.add_pod("trainer-noisy", 0)
+    api.add_pod("trainer", 1)
+    release = Release(connect("kubeconfig"), NAMESPACE, RELEASE)
+    assert release.describe_experiment() == {"lab-trainer-noisy-0": "gaussian"}
 
 
 def test_the_doctor_says_why_a_site_cannot_be_asked(api: KubeApi, capsys: pytest.CaptureFixture[str]) -> None:

@@ -53,6 +53,7 @@ def test_slow_trainers_of_one_process_and_the_explorer_agree(tmp_path: Path, mon
     create(tmp_path, "0", "iid")
     settings = load_settings(tmp_path, load_genesis(tmp_path).params)
     plan = replace(PLAN, trainers=3, trainers_per_process=3, slowdowns=("2.5@[1]", "4@0.3"), explorer="localhost:8")
+    save_plan(tmp_path, plan)
 
     launches = []
     monkeypatch.setattr(system, "start_together", lambda started, _: launches.extend(started))

@@ -44,10 +44,10 @@ def test_what_limits(repeats: list[Measurement], limit: str) -> None:
         ((1.0, 1.0, 1.0), {}, "run 4 validators: 4 instead of 1 change the throughput by +100%"),
         ((1.0, 2.0, 3.0), {}, "is uncertain"),
         ((1.0,), {}, "needs more repeats"),
-        ((1.0, 1.0), {"machine_share": 0.9}, "no two steps are comparable"),
-        ((1.0, 1.0), {"deadlines": 1}, "no two steps are comparable"),
+        ((1.0, 1.0), {"machine_share": 0.9}, "not measured: that takes two steps"),
+        ((1.0, 1.0), {"deadlines": 1}, "not measured: that takes two steps"),
         ((4.0, 4.0), {"passes": 12}, "no two steps are comparable"),
-        ((1.0, 1.0), {"trainers": 5}, "no two steps are comparable"),
+        ((1.0, 1.0), {"trainers": 5}, "not measured: that takes two steps"),
     ],
 )
 def test_how_many_validators(rounds_s: tuple[float, ...], changes: dict[str, Any], words: str) -> None:
@@ -71,3 +71,16 @@ def test_repeated_scoring_is_not_taken_for_saturation() -> None:
     results = compute_results(PLAN, measurements)
     assert results.fit is None
     assert "The steps are not comparable" in build_markdown(PLAN, "here", results, measurements)
+
+
+@pytest.mark.parametrize(
+    ("shortened", "words"),
+    [
+        (0, "did comparable work (scoring passes per round: 1; rounds in which the backstop acted: 0%)"),
+        (3, "are not comparable (scoring passes per round: 1; rounds in which the backstop acted: 0% to 75%)"),
+    ],
+)
+def test_the_report_shows_whether_the_work_was_comparable_also_on_a_busy_machine(shortened: int, words: str) -> None:
+    """A chain that cancels every step needs one pass in a round, like one that cancels none."""
+    measurements = [measure(STEPS[0], share=0.99), replace(measure(STEPS[1], share=0.99), shortened=shortened)]
+    assert words in build_markdown(PLAN, "here", compute_results(PLAN, measurements), measurements)
