@@ -114,7 +114,7 @@ class TrainedUpdate:
     ``vector`` is None if no caller needs it any more. A large model's vector would otherwise stay in memory for too
     long. ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with
     partitions reports, because only the task knows their sizes. ``loss`` is the mean training loss.
-    ``duration_s`` is the real time that the task took, for all trainings that it computed together.
+    ``period_s`` is when the task began and ended by ``time.monotonic``, for all trainings that it computed together.
     """
 
     vector: Vector | None
@@ -122,7 +122,7 @@ class TrainedUpdate:
     state: bytes = field(default=b"", repr=False)
     examples: int | None = None
     loss: float = math.nan
-    duration_s: float = field(default=0.0, compare=False)
+    period_s: tuple[float, float] = field(default=(0.0, 0.0), compare=False)
 
 
 class RemoteTraining(ABC):
@@ -141,7 +141,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     if isinstance(task, RemoteTraining):
         return task.train_updates(coding, base, trainings)
 
-    started_s = time.perf_counter()
+    started_s = time.monotonic()
     states = [b""] * len(trainings)
     if coding.mechanism is not None:
         results = [_train_privately(task, coding.mechanism, base, each) for each in trainings]
@@ -152,7 +152,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             results = _train_all(task, base, trainings, settings)
     if len(results) != len(trainings):
         raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
-    duration_s = time.perf_counter() - started_s
+    period_s = (started_s, time.monotonic())
 
     has_partitions = has_capability(task, PartitionedTask)
     counts = [max(1, result.examples) if has_partitions else None for result in results]
@@ -165,7 +165,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             state=state,
             examples=count,
             loss=loss,
-            duration_s=duration_s,
+            period_s=period_s,
         )
         for training, state, count, loss in zip(trainings, states, counts, losses, strict=True)
     ]

@@ -118,8 +118,7 @@ class TrainerSpec:
     the chain, if the genesis does not name the trainer. ``residuals`` stores this trainer's residuals by update id.
     Without it, there is no error feedback. ``started_ms`` is the Unix time at which a service started. The numbers of
     its Presence records begin there, so that they are above those of the process that it replaces.
-    ``has_finished`` says whether its script had reached its end before a restart. ``slowdown`` is for
-    experiments: each training takes this many times as long, because the trainer waits before it publishes.
+    ``has_finished`` says whether its script had reached its end before a restart.
     """
 
     index: int
@@ -131,7 +130,6 @@ class TrainerSpec:
     maker: UpdateMaker = field(default_factory=UpdateMaker)
     started_ms: int = 0
     has_finished: bool = False
-    slowdown: float = 1.0
 
 
 WrapTrainer = Callable[[TrainerSpec, TrainerContext], TrainerSpec]
@@ -143,14 +141,13 @@ class LocalResult:
     """The result of a local training: the payload, and the vector and state with which the next training starts.
 
     ``payload`` is None if the training diverged or its base model is no longer stored. ``clipped`` counts the values
-    that were too large for secure aggregation. ``delay_ms`` is how long a slow trainer still waits.
+    that were too large for secure aggregation.
     """
 
     payload: Payload | None
     vector: Vector | None
     state: bytes = b""
     clipped: int = 0
-    delay_ms: int = 0
 
 
 _NOTHING = LocalResult(None, None)
@@ -367,10 +364,7 @@ class TrainerNode:
             return self._sign(duty, state, training, base, trained)
 
         def done(result: LocalResult | None) -> None:
-            if result is not None and result.delay_ms:
-                environment.clock.call_later(result.delay_ms, partial(self._on_trained, duty, result))
-            else:
-                self._on_trained(duty, result or _NOTHING)
+            self._on_trained(duty, result or _NOTHING)
 
         with self._starting(duty):
             if self._joint is not None:
@@ -459,8 +453,7 @@ class TrainerNode:
             payload = learning.on_signed(payload, made)
         vector = trained.vector if training.continues else None
         clipped = 0 if masked is None else masked.clipped
-        delay_ms = round(1000 * (member.slowdown - 1) * trained.duration_s)
-        return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state, clipped, delay_ms)
+        return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state, clipped)
 
     def _mask(self, made: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
         """Mask an update from the head of ``state``, if the chain has secure aggregation. A worker thread runs this."""

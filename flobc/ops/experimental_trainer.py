@@ -5,16 +5,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import replace
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
 from pydantic import Field
 
 from flobc.config.attack_notation import AttackSpec, parse_slowdown
-from flobc.node.trainer import TrainerContext, TrainerSpec, WrapTrainer
+from flobc.learning.task_api.task import Vector
+from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.trainer import TrainerContext, TrainerSpec, UpdateMaker, WrapTrainer
+from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.preparation.data_shards import build_training_shards
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.roles.duty_types import Train
 from flobc.research.attacks.attacker_builder import build_attacker, fit_attack
 from flobc.research.attacks.registry import parse_service_attack
 from flobc.runtime.event_loop import EventLoop
@@ -32,8 +39,47 @@ class ExperimentSettings(TrainerSettings):
     slowdowns: tuple[str, ...] = Field(default=(), description='JSON list of factors such as ["20@[5]"]')
 
 
-def build_wrapper(settings: ExperimentSettings) -> WrapTrainer:
+@dataclass(frozen=True)
+class SlowMaker(UpdateMaker):
+    """Makes the updates of ``inner``, but waits until each training has taken ``factor`` times as long.
+
+    It waits on the training's worker, so the service behaves and measures itself as on a slow machine. ``wait`` takes
+    seconds, and may return early when the service stops.
+    """
+
+    inner: UpdateMaker
+    factor: float
+    wait: Callable[[float], object]
+
+    def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
+        """Wait, then return the update. Trainings that were computed together have one end, and so wait only once."""
+        started_s, ended_s = trained.period_s
+        self.wait(max(0.0, started_s + self.factor * (ended_s - started_s) - time.monotonic()))
+        return self.inner.make(duty, training, base, trained)
+
+    def wants(self, duty: Train) -> bool:
+        """Return whether ``inner`` starts this training."""
+        return self.inner.wants(duty)
+
+    def prepare(self, training: Training) -> Training:
+        """Return the training that ``inner`` runs."""
+        return self.inner.prepare(training)
+
+    def count_examples(self, examples: int) -> int:
+        """Return the number of examples that ``inner`` claims."""
+        return self.inner.count_examples(examples)
+
+    def releases(self, header: UpdateHeader, state: ChainState) -> bool:
+        """Return whether ``inner`` publishes a signed update now."""
+        return self.inner.releases(header, state)
+
+
+def build_wrapper(settings: ExperimentSettings, wait: Callable[[float], object]) -> WrapTrainer:
     """Return the function that gives a trainer of this process its attack and its slowdown.
+
+    Args:
+        settings: The process's settings.
+        wait: Called on a worker with the seconds for which a slow trainer waits.
 
     Raises:
         UsageError: If an attack or a slowdown is invalid.
@@ -48,7 +94,9 @@ def build_wrapper(settings: ExperimentSettings) -> WrapTrainer:
             attack = fit_attack(attack, task, get_shards, trainer.index % settings.shards)
             trainer = build_attacker(trainer, context, attack)
 
-        return replace(trainer, slowdown=_find_own(slowdowns, trainer.index) or 1.0)
+        if (factor := _find_own(slowdowns, trainer.index)) is not None:
+            trainer = replace(trainer, maker=SlowMaker(trainer.maker, factor, wait))
+        return trainer
 
     return wrap
 
@@ -59,7 +107,7 @@ def _find_own(specs: Iterable[AttackSpec[T]], trainer: int) -> T | None:
 
 def run_experimental_trainer(settings: ExperimentSettings, loop: EventLoop) -> None:
     """Run the trainers of one process until the loop stops."""
-    run_trainer(settings, loop, build_wrapper(settings))
+    run_trainer(settings, loop, build_wrapper(settings, loop.stopping.wait))
 
 
 if __name__ == "__main__":

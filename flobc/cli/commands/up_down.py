@@ -97,6 +97,12 @@ def up(
             "FLOBC_DP_EPSILON has no effect, because flobc up gives all trainers the chain's budget; unset it, and use "
             "--dp-epsilon."
         )
+    if slowdowns and (together or 1) > 1:
+        raise UsageError(
+            "The trainers of a process share its workers, so --slowdown would also delay others; leave "
+            "--trainers-per-process out."
+        )
+
     given = add_own_data(given, own)
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}

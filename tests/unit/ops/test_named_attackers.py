@@ -16,6 +16,7 @@ from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.config.parameters import read_values
+from flobc.node.local_update import TrainedUpdate
 from flobc.node.trainer import TrainerSpec, UpdateMaker
 from flobc.ops import experimental_trainer
 from flobc.ops.local import system
@@ -38,29 +39,34 @@ def create(root: Path, name: str, partition: str) -> None:
     system.create_system(root, *resolve(given, AtSites(), purpose="system"), 1)
 
 
-def wrap_trainers(environment: Mapping[str, str], monkeypatch) -> list[TrainerSpec]:
+def wrap_trainers(environment: Mapping[str, str], monkeypatch, wait=None) -> list[TrainerSpec]:
     """What the experimental program makes of the trainers 0 to 2, with these variables."""
     for variable, value in environment.items():
         monkeypatch.setenv(variable, value)
-    wrap = experimental_trainer.build_wrapper(load_service_settings(experimental_trainer.ExperimentSettings))
+    wrap = experimental_trainer.build_wrapper(load_service_settings(experimental_trainer.ExperimentSettings), wait)
 
     context = SimpleNamespace(engine=SimpleNamespace(task=AtSites()), seed=0)
     shard = Examples(np.zeros((2, 1), np.float32), np.arange(2))
     return [wrap(TrainerSpec(index, None, shard), context) for index in range(3)]
 
 
-def test_slow_trainers_of_one_process_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> None:
+def test_slow_trainers_and_the_explorer_agree(tmp_path: Path, monkeypatch) -> None:
     create(tmp_path, "0", "iid")
     settings = load_settings(tmp_path, load_genesis(tmp_path).params)
-    plan = replace(PLAN, trainers=3, trainers_per_process=3, slowdowns=("2.5@[1]", "4@0.3"), explorer="localhost:8")
+    plan = replace(PLAN, trainers=3, trainers_per_process=1, slowdowns=("2.5@[1]", "4@0.3"), explorer="localhost:8")
     save_plan(tmp_path, plan)
 
     launches = []
     monkeypatch.setattr(system, "start_together", lambda started, _: launches.extend(started))
-    system.start_nodes(tmp_path, settings, plan, [("explorer", 0), ("trainer", 0)])
+    system.start_nodes(tmp_path, settings, plan, [("explorer", 0), ("trainer", 1)])
     explorer, trainer = (launch.environment for launch in launches)
 
-    assert [each.slowdown for each in wrap_trainers(trainer, monkeypatch)] == [1, 2.5, 4]
+    waits_s = []
+    monkeypatch.setattr(experimental_trainer, "time", SimpleNamespace(monotonic=lambda: 105.0))
+    for each in wrap_trainers(trainer, monkeypatch, waits_s.append):
+        assert each.maker.make(None, None, None, TrainedUpdate(None, "update", period_s=(100.0, 104.0))) == "update"
+    assert waits_s == [5.0], "2.5 times the 4 s, of which 5 s have passed"
+
     described = {"trainer-0": "zero", "trainer-1": "2.5 times slower", "trainer-2": "4 times slower"}
     assert json.loads(explorer["FLOBC_EXPERIMENT"]) == described
 
@@ -72,7 +78,7 @@ def test_all_trainers_of_a_group_s_pod_get_its_attack_and_slowdown(monkeypatch) 
 
     environment = {name: value for name, value in get_environment(pod).items() if value is not None}
     trainers = wrap_trainers(environment | {"FLOBC_INDEX": "0", "FLOBC_SHARDS": "3"}, monkeypatch)
-    assert {(trainer.maker.attack.factor, trainer.slowdown) for trainer in trainers} == {(3, 20)}
+    assert {(trainer.maker.inner.attack.factor, trainer.maker.factor) for trainer in trainers} == {(3, 20)}
 
 
 @pytest.mark.parametrize(
@@ -82,6 +88,7 @@ def test_all_trainers_of_a_group_s_pod_get_its_attack_and_slowdown(monkeypatch) 
         (["--slowdown", "0.5@[0]"], "must begin with a factor above 1"),
         (["--slowdown", "2@[7]"], "no trainer '7'"),
         (["--slowdown", "2", "--slowdown", "3@[0]"], "the slowdowns need more"),
+        (["--slowdown", "2@0.5", "--trainers-per-process", "2"], "would also delay others"),
         (["--attack", "alie@0.3"], "The attack alie needs the updates of honest trainers"),
     ],
 )

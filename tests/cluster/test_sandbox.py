@@ -1,0 +1,129 @@
+"""The files of k8s/sandbox show what they say, and an install trains as ``flobc run`` does."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+import flobc
+from tests.support.cluster.cluster import Cluster
+from tests.support.cluster.engine import ROOT
+from tests.support.cluster.release import PATIENCE_S, Release
+
+COMMON = ("--values", str(ROOT / "k8s" / "values-kind.yaml"))
+MONITORED = {"monitoring": {"bundled": {"enabled": True}}}
+
+
+@pytest.fixture
+def release(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Release]:
+    namespace = f"sandbox-{abs(hash(request.node.name)) % 10_000}"
+    yield Release(cluster, namespace, "flobc")
+    cluster.delete_namespace(namespace)
+
+
+def install(release: Release, folder: Path, question: str) -> None:
+    values = ("--values", str(ROOT / "k8s" / "sandbox" / f"{question}.yaml"))
+    release.install(folder, MONITORED, *COMMON, *values)
+    wait_for_height(release, 20)
+
+
+def wait_for_height(release: Release, height: int) -> None:
+    release.wait_until(f"block {height}", lambda: release.read_height() >= height)
+
+
+def ask(release: Release, *command: str) -> Any:
+    """What a command with ``--release`` answers."""
+    place = ["--release", "flobc", "-n", release.namespace, "--kubeconfig", str(release.cluster.kubeconfig)]
+    words = [sys.executable, "-m", "flobc.cli.main", *command, *place, "--json"]
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.stdout, done.stderr
+    return json.loads(done.stdout)
+
+
+def query(release: Release, expression: str, label: str = "trainer") -> dict[str, float]:
+    with release.forward("service/flobc-prometheus", 9090) as address:
+        answer = httpx.get(f"http://{address}/api/v1/query", params={"query": expression}, timeout=PATIENCE_S).json()
+    return {each["metric"].get(label, ""): float(each["value"][1]) for each in answer["data"]["result"]}
+
+
+@pytest.mark.parametrize(("ratio", "partition"), [("4:2", "iid"), ("3:1", "dirichlet:0.5")])
+def test_an_install_trains_on_all_data_as_a_run_does(
+    release: Release, tmp_path: Path, ratio: str, partition: str
+) -> None:
+    trainers, validators = map(int, ratio.split(":"))
+    release.install(tmp_path, {"ratio": ratio, "rounds": 20, "data": {"partition": partition}})
+    wait_for_height(release, 20)
+
+    status = ask(release, "status")
+    assert status["training_data"] == {"shards": trainers, "trainers": trainers, "unused": 0, "unused_share": 0}
+
+    ask(release, "model", "export", "--height", "20", "--out", str(tmp_path / "model"))
+    command = [sys.executable, "-m", "flobc.cli.main", "model", "evaluate", str(tmp_path / "model"), "--json"]
+    accuracy = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["accuracy"]
+    run = flobc.run(task="digits", trainers=trainers, validators=validators, partition=partition, rounds=20)
+    print(f"{ratio} {partition}: test accuracy {accuracy:.4f}, in a run {run.test_accuracy:.4f}")
+    assert accuracy == pytest.approx(run.test_accuracy, abs=0.02)
+
+    rows = ask(release, "chain", "contribution")["trainers"]
+    contributions = {row["name"]: row["contribution"] for row in rows}
+    print(contributions)
+    assert contributions.keys() == {f"flobc-trainer-{index}" for index in range(trainers)}
+    assert partition != "iid" or max(contributions.values()) < 2 * min(contributions.values())
+
+
+def test_invalid_install_that_a_run_refuses_starts_no_service(release: Release, tmp_path: Path) -> None:
+    with pytest.raises(RuntimeError, match="the 3 parties have room for 6 of the 10 labels"):
+        release.install(tmp_path, {"ratio": "3:1", "data": {"partition": "label:2"}})
+    assert not release.list_objects("statefulsets", "deployments")
+
+
+def test_new_trainers_bring_the_data_that_had_none(release: Release, tmp_path: Path) -> None:
+    install(release, tmp_path, "ratio")
+    before = ask(release, "status")
+    assert (before["training_data"]["unused"], before["validation_accuracy"] < 0.65) == (4, True)
+    unused = query(release, "1 - sum(max by (shard) (flobc_shard_share_ratio))")[""]
+    assert unused == pytest.approx(before["training_data"]["unused_share"])
+
+    release.set_values("ratio=6:2")
+    release.wait_until(
+        "digits that the first trainers lack", lambda: ask(release, "status")["validation_accuracy"] > 0.7
+    )
+    assert ask(release, "status")["training_data"]["unused"] == 0
+
+
+def test_a_trust_policy_takes_the_weight_of_a_noisy_group(release: Release, tmp_path: Path) -> None:
+    noisy = ("flobc-trainer-noisy-0", "flobc-trainer-noisy-1")
+
+    def read_weight() -> float:
+        weights = query(release, "max by (trainer) (flobc_trainer_weight_ratio)")
+        return sum(weights[name] for name in noisy)
+
+    install(release, tmp_path, "trust")
+    assert read_weight() > 0.25
+    with release.forward("service/flobc-explorer", 80) as address:
+        page = httpx.get(f"http://{address}/trainers", timeout=PATIENCE_S).text
+    assert all(words in page for words in (*noisy, "experiment", "gaussian"))
+
+    pods = release.list_ready("trainer")
+    release.set_values("chain.trust=flobc")
+    release.wait_until("a low weight", lambda: read_weight() < 0.1)
+    assert release.list_ready("trainer") == pods
+
+
+def test_rounds_wait_for_a_slow_group_until_the_scheme_changes(release: Release, tmp_path: Path) -> None:
+    slow = "flobc-trainer-slow-0"
+    install(release, tmp_path, "sync")
+    arrivals_s = query(release, "max by (trainer) (flobc_trainer_arrival_seconds)")
+    assert max(arrivals_s, key=arrivals_s.get) == slow
+
+    release.set_values("chain.sync=bap")
+    release.wait_until(
+        "late updates", lambda: query(release, "max by (trainer) (flobc_trainer_lag_rounds)")[slow] > 0.5
+    )
