@@ -1,6 +1,6 @@
 # More trainers, then fewer validators, for a Helm release or a running system, which keeps its own task.
-# The warm-ups and measurements take 5 minutes. Only one step has fewer validators than `make up`, because a validator
-# that returns must first read all blocks that it has missed.
+# The warm-ups and measurements take 5 minutes. Only one step has fewer than four validators, because a validator that
+# returns must first read all blocks that it has missed.
 name: More trainers, then fewer validators
 steps:
   - {trainers: 2, validators: 4}
