@@ -107,7 +107,7 @@ class KubernetesScaler:
 
     def set_chain_options(self, options: Sequence[str], validators: int) -> None:
         """Upgrade the release until the chain has these ``chain.options`` and validators. **Raises** UsageError."""
-        trainers = self._find("trainer").spec.replicas
+        trainers = self._find("trainer").pods
         self._require_helm().set_counts(trainers, validators, "--set-json", f"chain.options={json.dumps(options)}")
 
     def is_ready(self, role: ScaledRole) -> bool:
