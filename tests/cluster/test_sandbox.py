@@ -64,9 +64,7 @@ def test_an_install_trains_on_all_data_as_a_run_does(
     status = ask(release, "status")
     assert status["training_data"] == {"shards": trainers, "trainers": trainers, "unused": 0, "unused_share": 0}
 
-    ask(release, "model", "export", "--height", "20", "--out", str(tmp_path / "model"))
-    command = [sys.executable, "-m", "flobc.cli.main", "model", "evaluate", str(tmp_path / "model"), "--json"]
-    accuracy = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["accuracy"]
+    accuracy = ask(release, "model", "evaluate", "--height", "20")["accuracy"]
     run = flobc.run(task="digits", trainers=trainers, validators=validators, partition=partition, rounds=20)
     print(f"{ratio} {partition}: test accuracy {accuracy:.4f}, in a run {run.test_accuracy:.4f}")
     assert accuracy == pytest.approx(run.test_accuracy, abs=0.02)
