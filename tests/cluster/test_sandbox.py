@@ -64,13 +64,13 @@ def test_an_install_trains_on_all_data_as_a_run_does(
     status = ask(release, "status")
     assert status["training_data"] == {"shards": trainers, "trainers": trainers, "unused": 0, "unused_share": 0}
 
-    accuracy = ask(release, "model", "evaluate", "--height", "20")["accuracy"]
+    accuracy = ask(release, "model", "evaluate", "--height", "20")["sites"][0]["accuracy"]
     run = flobc.run(task="digits", trainers=trainers, validators=validators, partition=partition, rounds=20)
     print(f"{ratio} {partition}: test accuracy {accuracy:.4f}, in a run {run.test_accuracy:.4f}")
     assert accuracy == pytest.approx(run.test_accuracy, abs=0.02)
 
-    rows = ask(release, "chain", "contribution")["trainers"]
-    contributions = {row["name"]: row["contribution"] for row in rows}
+    statement = ask(release, "chain", "contribution")
+    contributions = {statement["names"][row["key"]]: row["contribution"] for row in statement["contributions"]}
     print(contributions)
     assert contributions.keys() == {f"flobc-trainer-{index}" for index in range(trainers)}
     assert partition != "iid" or max(contributions.values()) < 2 * min(contributions.values())
