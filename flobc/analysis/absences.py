@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from flobc.analysis.problem_notices import Notice
-from flobc.chain.block_checks import replay_core
+from flobc.chain.state_replay import replay_core
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.presence import is_finished
 from flobc.protocol.consensus.state import CoreState, decode_state

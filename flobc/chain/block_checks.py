@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import itertools
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,13 +15,11 @@ from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
-    CoreState,
     build_closed_round,
     build_initial_state,
     decode_state,
 )
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, ModelSpec
 from flobc.protocol.roles.light_client import LightClient, require_body, require_certified
 
@@ -111,20 +108,6 @@ def read_newest_state(reader: ChainReader) -> ChainState:
     for step in fold_log(state, reader.records()):
         state = step.after
     return state
-
-
-def replay_core(reader: ChainReader, header: Header) -> CoreState:
-    """Return the core state to which a certified header commits, from a checkpoint or else from the log.
-
-    Raises:
-        FlobcError: The reader has neither, or they give another state.
-    """
-    checkpoints = (item.core for item in (reader.end, reader.checkpoint) if item is not None)
-    replayed = (step.after.core for step in fold_log(reader.begin(), reader.records()))
-    for core in itertools.chain(checkpoints, replayed):
-        if core.height == header.height:
-            return decode_state(encode(core), header.state)
-    raise DataError(f"{reader.name} has neither the state nor the log of block {header.height}.")
 
 
 @contextmanager

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from flobc.chain.block_checks import replay_core
 from flobc.chain.readers import ChainReader
+from flobc.chain.state_replay import replay_core
 from flobc.errors import FlobcError
 from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.messages import Join, get_record_type

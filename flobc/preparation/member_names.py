@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from flobc.config.process_names import name_by_number
@@ -55,6 +55,16 @@ def name_members(
     validator_names = given.validators or _number_nodes("validator", len(validators))
     keys = (identity.public_key for identity in (*trainers, *validators))
     return dict(zip(keys, (*trainer_names, *validator_names), strict=True))
+
+
+def order_by_site(trainers: Sequence[Identity], shards: Shards, names: Mapping[bytes, str]) -> tuple[Identity, ...]:
+    """Return the trainers of a resumed run in the order in which each gets the site that it is named after.
+
+    Sites are dealt by size, so new rows can change their order. If the data has other sites now, the order stays.
+    """
+    by_name = {names.get(trainer.public_key): trainer for trainer in trainers}
+    sites = _name_after_sites(shards)
+    return tuple(by_name[site] for site in sites) if by_name.keys() == set(sites) else tuple(trainers)
 
 
 def _number_nodes(role: str, count: int) -> list[str]:

@@ -12,7 +12,7 @@ import pytest
 from sklearn.metrics import log_loss, mean_absolute_error, r2_score, roc_auc_score
 
 from flobc import run
-from flobc.chain.offchain_metadata import find_annotations
+from flobc.chain.offchain_metadata import find_annotations, load_sites
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.explorer.state import Explorer
@@ -139,6 +139,17 @@ def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
     Path("new.csv").write_text("first,second\n1,2\n")
     assert "new.csv has no column 'ill'" in flobc("model evaluate m.safetensors --data new.csv", 2)[1]
     assert "needs --data" in flobc("model evaluate m.safetensors", 2)[1]
+
+
+@pytest.mark.slow
+def test_a_trainer_keeps_the_site_of_its_name_when_new_rows_change_the_order(flobc):
+    flobc(f"{RUN} --rounds 1 --dir run")
+    smallest = load_sites(Path("run"))[-1].name
+    write_site(f"sites/{smallest}", 900)
+    flobc("run --dir run --rounds 2")
+    with closing(open_chain(Path("run"))) as reader:
+        largest = max(reader.require_block(2).body.headers, key=lambda header: header.num_examples)
+        assert reader.genesis.names[largest.trainer] == smallest
 
 
 @pytest.mark.slow

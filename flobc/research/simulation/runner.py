@@ -51,7 +51,8 @@ from flobc.learning.tasks import get_task
 from flobc.learning.user_code.task_code import validate_same_code
 from flobc.node.mapped_vectors import move_to_file
 from flobc.preparation.data_shards import Shards, build_shards, find_source, list_data_notes
-from flobc.preparation.genesis_builder import PreparedChain, prepare_chain, validate_same_model
+from flobc.preparation.genesis_builder import PreparedChain, derive_identities, prepare_chain, validate_same_model
+from flobc.preparation.member_names import order_by_site
 from flobc.preparation.resolve import describe_settings, end_at, fit_training
 from flobc.preparation.run_sites import list_sites
 from flobc.preparation.stored_encoding import record_data, restore_encoding
@@ -371,21 +372,28 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
 def prepare_run(
     settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None, simulation: SimulationSpec | None = None
 ) -> PreparedChain:
-    """Return the federation of a new run, or of the one in ``root``, whose genesis keeps sizes, training and metric.
+    """Return the federation of a new run, or of the one in ``root``, which keeps names, sizes, training and metric.
 
     **Raises** UsageError if anything else differs from the run in ``root``.
     """
     assign_all_nodes(task)
-    prepared = (
-        prepare_simulation(simulation, task, shards) if simulation else prepare_chain(settings, task, shards=shards)
-    )
-    if root is not None and is_run_directory(root):
-        first = load_genesis(root)
+    first = load_genesis(root) if root is not None and is_run_directory(root) else None
+    if simulation:
+        prepared = prepare_simulation(simulation, task, shards)
+    else:
+        trainers, validators = derive_identities(settings)
+        if first is not None:
+            trainers = order_by_site(trainers, shards, first.names)
+        prepared = prepare_chain(settings, task, (trainers, validators), shards)
+
+    if root is not None and first is not None:
         params = prepared.genesis.params
         if settings.sizes == SHARD_SIZES:  # other sizes mean other data, which validate_same_task judges
             params = set_sizes(params, get_sizes(first.params))
-        genesis = dataclasses.replace(prepared.genesis, params=params, training=first.training, metric=first.metric)
-        prepared = dataclasses.replace(prepared, genesis=genesis)
+        genesis = dataclasses.replace(
+            prepared.genesis, params=params, training=first.training, metric=first.metric, names=first.names
+        )
+        prepared = dataclasses.replace(prepared, genesis=genesis, names={**prepared.names, **first.names})
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)
     get_monitored(prepared.genesis, settings.monitor)  # refuses before anything is written
