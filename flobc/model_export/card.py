@@ -70,7 +70,7 @@ def build_card(
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
         _describe_trainers(reader, manifest["height"], annotations),
-        build_card_section(reader, manifest["height"], annotations.names),
+        build_card_section(reader, manifest["height"], _label_nodes(annotations)),
     )
     return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
 
@@ -178,6 +178,13 @@ def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
         f"## Rules\n\nThe block needed the seals of {manifest['quorum']} of {len(manifest['validators'])} validators. "
         f"At its newest block, the chain had these rules:\n\n{table}"
     )
+
+
+def _label_nodes(annotations: Annotations) -> dict[bytes, str]:
+    """Return the names with their keys, since a folder cannot look up later trainers. A study's proof has all keys."""
+    if annotations.study is not None:
+        return dict(annotations.names)
+    return {key: f"{name}, `{key.hex()}`" for key, name in annotations.names.items()}
 
 
 def _describe_trainers(reader: ChainReader, height: int, annotations: Annotations) -> str:
