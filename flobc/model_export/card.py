@@ -188,6 +188,7 @@ def _label_nodes(annotations: Annotations) -> dict[bytes, str]:
 
 
 def _describe_trainers(reader: ChainReader, height: int, annotations: Annotations) -> str:
+    labels = _label_nodes(annotations)
     try:
         attendance = read_attendance(reader, height)
     except FlobcError:
@@ -198,7 +199,7 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
     if not attendance.absences:
         return opening
     rows = [
-        (annotations.names.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
+        (labels.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
         for item in attendance.absences
     ]
     table = "\n".join(build_table(("absent trainer", "updates", "cause"), rows))

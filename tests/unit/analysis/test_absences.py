@@ -81,7 +81,7 @@ def test_status_doctor_and_card_name_a_site_that_failed(root, tmp_path, capsys):
     assert main(["model", "export", str(root), "--out", str(tmp_path / "model"), "--quiet"]) == 0
     card = (tmp_path / "model" / "README.md").read_text()
     assert "At block 3, 4 of 5 trainers took part." in card
-    assert "trainer-4 | no update in any block | deadline" in card
+    assert f"trainer-4, `{notice['keys'][0]}` | no update in any block | deadline" in card
 
 
 def test_metrics_count_a_site_that_failed(root):

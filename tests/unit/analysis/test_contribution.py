@@ -138,7 +138,9 @@ def test_the_command_reads_ledgers(result: RunResult, capsys: pytest.CaptureFixt
 def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path) -> None:
     assert main(["model", "export", str(result.directory), "--out", str(tmp_path / "model")]) == 0
     best = result.contribution[0]
-    assert f"| 1 | `{best['key']}` | {best['contribution']:.4g} |" in (tmp_path / "model" / "README.md").read_text()
+    name = result.names[bytes.fromhex(best["key"])]
+    card = (tmp_path / "model" / "README.md").read_text()
+    assert f"| 1 | {name}, `{best['key']}` | {best['contribution']:.4g} |" in card
     assert "README.md" in json.loads((tmp_path / "model" / "flobc.json").read_text())["files"]
     assert main(["chain", "report", str(result.directory), "--out", str(tmp_path / "report")]) == 0
     page = (tmp_path / "report" / "report.html").read_text()

@@ -55,7 +55,7 @@ def test_a_ledger_that_starts_without_redis_says_that_redis_is_down(tmp_path: Pa
 @pytest.mark.slow
 def test_a_validator_that_starts_without_kafka_tells_the_age_of_its_newest_block(tmp_path: Path) -> None:
     identity = create_key_file(tmp_path / "key")
-    genesis = replace(ServedChain().genesis, validators=(identity.public_key,))
+    genesis = replace(ServedChain().genesis, validators=(identity.public_key,), names={})
     (tmp_path / "genesis").write_bytes(encode(genesis))
     place = {"key": tmp_path / "key", "index": 0, "shards": 1, "data": tmp_path / "data"}
     settings = ValidatorSettings(genesis=tmp_path / "genesis", kafka=NOBODY, **place)
