@@ -70,7 +70,7 @@ def build_card(
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
         _describe_trainers(reader, manifest["height"], annotations),
-        build_card_section(reader, manifest["height"], annotations.names),
+        build_card_section(reader, manifest["height"], _label_nodes(annotations)),
     )
     return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
 
@@ -180,7 +180,15 @@ def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
     )
 
 
+def _label_nodes(annotations: Annotations) -> dict[bytes, str]:
+    """Return the names with their keys, since a folder cannot look up later trainers. A study's proof has all keys."""
+    if annotations.study is not None:
+        return dict(annotations.names)
+    return {key: f"{name}, `{key.hex()}`" for key, name in annotations.names.items()}
+
+
 def _describe_trainers(reader: ChainReader, height: int, annotations: Annotations) -> str:
+    labels = _label_nodes(annotations)
     try:
         attendance = read_attendance(reader, height)
     except FlobcError:
@@ -191,7 +199,7 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
     if not attendance.absences:
         return opening
     rows = [
-        (annotations.names.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
+        (labels.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
         for item in attendance.absences
     ]
     table = "\n".join(build_table(("absent trainer", "updates", "cause"), rows))
