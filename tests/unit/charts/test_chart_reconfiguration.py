@@ -150,7 +150,7 @@ def test_a_ratio_reaches_externally_scaled_trainers_with_an_upgrade() -> None:
 
 def test_the_notes_give_a_ratio_that_replaces_other_numbers() -> None:
     notes = render_files({"trainers": {"replicas": 2}})["NOTES.txt"]
-    assert "--set ratio=3:7,trainers.replicas=null\n" in notes
+    assert "--set ratio=3:2,trainers.replicas=null\n" in notes
 
 
 @pytest.mark.parametrize("example", ["everything", "parties", "secured"])
