@@ -153,7 +153,7 @@ def test_a_directory_of_something_else_is_left_alone(tmp_path: Path, capsys: pyt
 
 @pytest.mark.slow
 def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Both say what the chain says; only a run's directory knows the trainers by number and a simulation's times."""
+    """Both say what the chain says; only a run's directory knows the attackers and a simulation's times."""
     simulation = tmp_path / "simulation.yaml"
     simulation.write_text(
         'run: {task: "examples.numpy_task:task", trainers: 4, validators: 4, rounds: 3, sync: bsp}\n'
@@ -183,7 +183,7 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
         assert row["key"] == simulated["key"]
         assert row["trust"][-1] == pytest.approx(simulated["trust_share"])
         assert row["mean_weight"] == pytest.approx(simulated["mean_weight"])
-    assert "| trainer 3 (" in page  # with its attack
+    assert "| trainer-3 (" in page  # with its attack
     reasons = {reason: count for row in results["rounds"] for reason, count in row["rejected"].items()}
     assert reasons
     for reason in reasons:
@@ -192,7 +192,8 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
     other, exported = pages[1]
     assert {row["key"] for row in other["trainers"]} == {row["key"] for row in summary["trainers"]}
     assert all(row["virtual_ms"] is None for row in other["blocks"])
-    assert "trainer 3" not in exported
+    assert "| trainer-3 |" in exported
+    assert "trainer-3 (" not in exported
 
 
 def test_a_report_on_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -47,8 +47,9 @@ class Cluster:
         """The environment of a user's shell for this cluster. ``folder`` gets links to Helm and ``programs``."""
         for name, path in {"helm": self.helms[max(self.helms)], **programs}.items():
             (folder / name).symlink_to(path)
-        # Otherwise a make in a test would inherit the ARGS of the make that runs the tests.
-        own = {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "ARGS")}
+        # Otherwise a make in a test would inherit the ARGS of the make that runs the tests. With MAKELEVEL, it
+        # would also end its output with "Leaving directory".
+        own = {name: value for name, value in os.environ.items() if name not in ("MAKEFLAGS", "MAKELEVEL", "ARGS")}
         return own | {"KUBECONFIG": str(self.kubeconfig), "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
 
     def read(self, *arguments: str) -> dict[str, Any]:
