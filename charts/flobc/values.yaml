@@ -31,7 +31,7 @@ nodes: null
 # The ratio of trainers to validators, such as "7:3"; "" if both have `replicas`. It can change while the chain trains.
 ratio: ""
 # What controls the number of trainers and ledgers: `helm`, or `external` for kubectl scale, an HPA or flobc ops scale.
-# With `external`, an upgrade or rollback sets the number only if it changes `ratio` or `replicas`.
+# With `external`, an upgrade or rollback sets the number only if it changes `ratio`, `replicas` or the size of the groups.
 scaling: helm
 
 # The block height at which training ends; 0 means never. The finished chain is still served, and a greater number continues
@@ -129,7 +129,7 @@ trainers:
   # How an upgrade replaces the pods, as in a StatefulSet. The default is one at a time, which is slow for many trainers
   # (`flobc docs kubernetes`).
   updateStrategy: {type: RollingUpdate}
-  # The Secret with the keys `trainer-N`, in a group `trainer-GROUP-N`; "" for the one that the genesis Job creates.
+  # The Secret with the keys `trainer-N`, in a group or party `trainer-NAME-N`; "" for the one that the genesis Job creates.
   # Trainers without a key create one.
   existingKeysSecret: ""
   # The size of each pod's volume for keys, unsent updates, and three times the model.

@@ -399,8 +399,8 @@ class TrainerNode:
             return residual
         if header is self._chosen:  # otherwise this training was abandoned
             logger.warning(
-                "Trainer %d lacks the residual of its update from base %d, so that part of its training is lost.",
-                self._member.index,
+                "%s lacks the residual of its update from base %d, so that part of its training is lost.",
+                self._state.get_name(self._member.identity.public_key),
                 header.base_height,
             )
         return None

@@ -23,7 +23,7 @@ class Division:
 
     Attributes:
         shards: The number of shards.
-        groups: Each group as NAME=REPLICAS, in their order. Groups take the first shards.
+        groups: The group or party of each pod that has one, by the pod's number. These pods come first.
         sizes: The number of examples in each shard, or None if the genesis Job could not read the data.
     """
 

@@ -74,7 +74,7 @@ def check_data(release: Release) -> Iterator[CheckResult]:
     except FlobcError as error:
         yield CheckResult("warning", "training data", f"not checked: {error}")
         return
-    yield from check_coverage(coverage, "run more trainers, or divide the data among these with the value data.shards")
+    yield from check_coverage(coverage, "run more trainers, or divide the data again (`flobc docs kubernetes`)")
 
 
 def check_site_pod(release: Release) -> Iterator[CheckResult]:

@@ -132,6 +132,7 @@ class TrainerSettings(LearnerSettings):
     trainers_per_process: int = Field(
         default=1, description="number N of trainers in this process; the first one uses shard INDEX*N", ge=1
     )
+    own_data: bool = Field(default=False, description="no trainer in another process has these data sets")
     min_interval_ms: int = Field(
         default=0, description="shortest time between the starts of two rounds; it saves CPU time on small tasks", ge=0
     )

@@ -81,8 +81,9 @@ spec:
       resources: [statefulsets]
   validations:
   - {expression: '!oldObject.metadata.?annotations[?''flobc/fixed''].hasValue() || object.metadata.?annotations[?''flobc/fixed'']
-      == oldObject.metadata.?annotations[?''flobc/fixed'']', message: 'chain.task and chain.seed are fixed for the life of
-      a chain; restore them, or if no chain was created, delete this StatefulSet first.'}
+      == oldObject.metadata.?annotations[?''flobc/fixed'']', message: 'The values in the annotation flobc/fixed, such as chain.task
+      and chain.seed, are fixed for the life of a chain; restore them, or if no chain was created, delete this StatefulSet
+      first.'}
   - {expression: 'oldObject.metadata.labels[''app.kubernetes.io/component''] != ''validator'' || object.spec.replicas >= oldObject.spec.replicas',
     message: 'Validators must leave the chain before their pods are removed, and the Job flobc-approve does both; apply again
       when it has finished.'}
@@ -283,7 +284,7 @@ spec:
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
-        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"ownData":false,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: ROUNDS, value: '0'}
         - {name: TRAINER_KEYS, value: flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
@@ -918,7 +919,7 @@ spec:
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
-        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"ownData":false,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
         - {name: SCALE_DOWN, value: '{"flobc-validator":2}'}
         - {name: AUTO_APPROVE, value: 'true'}
@@ -989,7 +990,7 @@ spec:
         args: [--task, digits, --seed, '0', --validators, '2', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
-        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
+        - {name: VALUES, value: '{"fixed":{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1},"hasData":true,"ownData":false,"shards":null,"trainerSets":[{"attack":"","count":2,"first":0,"group":"","name":"flobc-trainer"}],"validators":["flobc-validator-0","flobc-validator-1"]}'}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
         - {name: SCALE_DOWN, value: '{"flobc-validator":2}'}
         - {name: AUTO_APPROVE, value: 'true'}
@@ -1138,7 +1139,7 @@ metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/component: trainer, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm, app.kubernetes.io/name: flobc,
     app.kubernetes.io/version: 2.0.0, flobc/group: default, helm.sh/chart: flobc-2.0.0}
-  annotations: {flobc/fixed: 'task digits, seed 0'}
+  annotations: {flobc/fixed: '{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1}'}
 spec:
   serviceName: flobc-trainer
   replicas: 2
@@ -1300,7 +1301,7 @@ metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/component: validator, app.kubernetes.io/instance: flobc, app.kubernetes.io/managed-by: Helm,
     app.kubernetes.io/name: flobc, app.kubernetes.io/version: 2.0.0, helm.sh/chart: flobc-2.0.0}
-  annotations: {flobc/fixed: 'task digits, seed 0'}
+  annotations: {flobc/fixed: '{"chain.seed":"0","chain.task":"digits","data.partition":"","genesis.admission":"invite","genesis.founders":null,"trainers.perPod":1}'}
 spec:
   serviceName: flobc-validator
   replicas: 2

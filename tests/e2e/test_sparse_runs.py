@@ -59,7 +59,7 @@ def test_a_lost_residual_is_reported_and_changes_only_later_updates(tmp_path: Pa
     for path in tmp_path.glob("residuals/0/*"):
         path.write_bytes(b"torn")
     resumed, whole = run_sparse(directory=tmp_path), run_sparse()
-    assert caplog.text.count("Trainer 0 lacks the residual of its update from base 2") == 1
+    assert caplog.text.count("trainer-0 lacks the residual of its update from base 2") == 1
     assert resumed.blocks[2] == whole.blocks[2]
     assert resumed.blocks[3].header.model != whole.blocks[3].header.model
     assert resumed.verify(full=True).complete

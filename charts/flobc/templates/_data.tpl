@@ -26,7 +26,7 @@
 {{/* The sentence of the notes about the training data; nothing if this release cannot know how it is divided. */}}
 {{- define "flobc.describeData" -}}
 {{- $values := .Values -}}
-{{- $trainers := mul (include "flobc.trainers" .) $values.trainers.perPod | int -}}
+{{- $trainers := mul (include "flobc.runningTrainers" .) $values.trainers.perPod | int -}}
 {{- $chain := lookup "v1" "ConfigMap" .Release.Namespace (include "flobc.chainMap" .) | default dict -}}
 {{- $partition := $values.data.partition | default (dig "data" "partition" "" $chain) -}}
 {{- $shards := $values.data.shards | default (dig "data" "shards" $trainers $chain) | int -}}
@@ -49,9 +49,10 @@ WARNING: the data of {{ sub (len $values.data.parties) $trainers }} of {{ len $v
 {{- else if or (eq $partition "iid") (and (not $partition) (regexMatch `^(digits|synthetic|mnist|fashion-mnist)$` $values.chain.task)) -}}
 {{- $size = printf ", with %.3g %% of the training examples," (divf (mul 100 (sub $shards $trainers)) $shards) -}}
 {{- end -}}
-WARNING: {{ sub $shards $trainers }} of {{ $shards }} shards{{ $size }} {{ eq (sub $shards $trainers) 1 | ternary "has" "have" }} no trainer. Run {{ $shards }} trainers, or set data.shards={{ $trainers }}.
+WARNING: {{ sub $shards $trainers }} of {{ $shards }} shards{{ $size }} {{ eq (sub $shards $trainers) 1 | ternary "has" "have" }} no trainer.{{ if not $size }} flobc status says their size.{{ end }}
+Run {{ $shards }} trainers, or see how to divide the data again: flobc docs kubernetes
 {{- else if gt $trainers $shards -}}
-All training data has a trainer, but {{ $trainers }} trainers share {{ $shards }} shard(s). To divide it among all, set data.shards={{ $trainers }}.
+All training data has a trainer, but {{ $trainers }} trainers share {{ $shards }} shard(s). To divide it again, see: flobc docs kubernetes
 {{- else -}}
 The trainers divide all training data into {{ $shards }} shard(s). Scaling keeps these: more trainers share them, and fewer leave some unused.
 {{- end -}}

@@ -28,9 +28,9 @@
 {{- toYaml $sets -}}
 {{- end -}}
 
-{{/* The name of a StatefulSet's entry in trainers.groups, or nothing. Takes an item of flobc.statefulSets. */}}
+{{/* The name of a StatefulSet's entry in trainers.groups or data.parties, or nothing. Takes an item of flobc.statefulSets. */}}
 {{- define "flobc.groupName" -}}
-{{- if not (or .isRest .group.volume) -}}{{ .group.name }}{{- end -}}
+{{- if not .isRest -}}{{ .group.name }}{{- end -}}
 {{- end -}}
 
 {{/* The number of pods in trainers.groups. */}}
@@ -38,6 +38,27 @@
 {{- $pods := 0 -}}
 {{- range .Values.trainers.groups -}}{{- $pods = add $pods .replicas -}}{{- end -}}
 {{- $pods -}}
+{{- end -}}
+
+{{/* With external scaling, what the Job sets if it has changed: the trainers outside the groups, and after colons the
+     other numbers that make a new ratio. */}}
+{{- define "flobc.wantedScale" -}}
+{{- sub (include "flobc.trainers" .) (include "flobc.groupPods" .) -}}
+{{- if .Values.ratio }}:{{ include "flobc.validators" . }}{{ end -}}
+{{- if .Values.trainers.groups }}:{{ include "flobc.groupPods" . }}{{ end -}}
+{{- end -}}
+
+{{/* The trainer pods that will run: those of the values, unless another tool has scaled them and the Job leaves that. */}}
+{{- define "flobc.runningTrainers" -}}
+{{- $name := include "flobc.name" . -}}
+{{- $record := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-scale" $name) | default dict -}}
+{{- $applied := dig "metadata" "annotations" (printf "statefulsets/%s-trainer" $name) "" $record -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-trainer" $name) -}}
+{{- if and (eq .Values.scaling "external") $live (eq $applied (include "flobc.wantedScale" .)) -}}
+{{- add $live.spec.replicas (include "flobc.groupPods" .) -}}
+{{- else -}}
+{{- include "flobc.trainers" . -}}
+{{- end -}}
 {{- end -}}
 
 {{/* What a group does differently from honest, fast trainers; nothing for other groups. Takes the group. */}}
@@ -113,7 +134,8 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Checks an attack's name and the names of its options. The genesis Job checks their values. Takes root and group. */}}
+{{/* Checks an attack's name and the names of its options. The genesis Job checks their values, in a validator's image.
+     Takes root and group. */}}
 {{- define "flobc.checkAttack" -}}
 {{- $known := .root.Files.Get "files/names.yaml" | fromYaml -}}
 {{- $attack := .group.attack -}}
@@ -125,7 +147,7 @@
 {{- if has $name $known.omniscientAttacks -}}
 {{- fail (printf "%s is %s, which needs the updates of honest trainers, and a separate trainer cannot read them; use it with flobc run." $key $name) -}}
 {{- end -}}
-{{- include "flobc.checkName" (dict "key" $key "given" $attack "known" $known.attacks "image" .root.Values.image.references.trainer) -}}
+{{- include "flobc.checkName" (dict "key" $key "given" $attack "known" $known.attacks "image" .root.Values.image.references.validator) -}}
 {{- end -}}
 
 {{- define "flobc.checkParties" -}}

@@ -73,7 +73,8 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- if .Values.ratio -}}
 {{- $parts := splitList ":" .Values.ratio -}}
 {{- div (mul (include "flobc.nodes" . | int) (first $parts | int)) (add (first $parts | int) (last $parts | int)) -}}
-{{- else if kindIs "invalid" .Values.trainers.replicas -}}{{ len .Values.data.parties | default (include "flobc.groupPods" . | int) | default 2 }}
+{{- else if kindIs "invalid" .Values.trainers.replicas -}}
+{{- empty .Values.trainers.groups | ternary (len .Values.data.parties | default 2) (include "flobc.groupPods" .) -}}
 {{- else -}}{{ int .Values.trainers.replicas }}
 {{- end -}}
 {{- end -}}
@@ -253,7 +254,8 @@ roundTimeout: --round-timeout
 {{- end -}}
 {{- end -}}
 {{- $hasData := include "flobc.jobHasData" . | empty | not -}}
-{{- dict "fixed" (include "flobc.fixedValues" . | fromJson) "shards" .Values.data.shards "hasData" $hasData "trainerSets" $sets "validators" $validators | toJson -}}
+{{- $ownData := include "flobc.trainersOwnData" . | empty | not -}}
+{{- dict "ownData" $ownData "fixed" (include "flobc.fixedValues" . | fromJson) "shards" .Values.data.shards "hasData" $hasData "trainerSets" $sets "validators" $validators | toJson -}}
 {{- end -}}
 
 {{/* A Kubernetes quantity as a number of bytes or cores. */}}
@@ -281,5 +283,5 @@ roundTimeout: --round-timeout
 
 {{/* What that policy keeps constant in the StatefulSet of a trainer or validator. */}}
 {{- define "flobc.fixedAnnotation" -}}
-flobc/fixed: {{ printf "task %s, seed %d" .Values.chain.task (int64 .Values.chain.seed) | quote }}
+flobc/fixed: {{ include "flobc.fixedValues" . | quote }}
 {{- end -}}

@@ -44,7 +44,7 @@
 {{- end -}}
 
 {{/* Copies the node's own key and the genesis to its volume, so that the service never has access to other keys.
-     Also takes groupName, for a pod of trainers.groups. */}}
+     Also takes groupName, for the trainer of a group or party. */}}
 {{- define "flobc.enrol" -}}
 {{- $options := include "flobc.options" . | fromYaml -}}
 - name: enrol

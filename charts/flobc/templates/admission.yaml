@@ -24,8 +24,8 @@ spec:
         !oldObject.metadata.?annotations[?'flobc/fixed'].hasValue() ||
         object.metadata.?annotations[?'flobc/fixed'] == oldObject.metadata.?annotations[?'flobc/fixed']
       message: >-
-        chain.task and chain.seed are fixed for the life of a chain; restore them, or if no chain was created, delete this
-        StatefulSet first.
+        The values in the annotation flobc/fixed, such as chain.task and chain.seed, are fixed for the life of a chain;
+        restore them, or if no chain was created, delete this StatefulSet first.
     - expression: >-
         oldObject.metadata.labels['app.kubernetes.io/component'] != 'validator' ||
         object.spec.replicas >= oldObject.spec.replicas

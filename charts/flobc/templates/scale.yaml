@@ -43,7 +43,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [python, -m, flobc.ops.k8s_jobs, set-scale]
           args:
-            - statefulsets/{{ include "flobc.name" . }}-trainer={{ sub (include "flobc.trainers" .) (include "flobc.groupPods" .) }}{{ if .Values.ratio }}:{{ include "flobc.validators" . }}{{ end }}
+            - statefulsets/{{ include "flobc.name" . }}-trainer={{ include "flobc.wantedScale" . }}
             {{- if and (include "flobc.hasLedgers" .) (not .Values.ledgers.autoscaling.enabled) }}
             - deployments/{{ include "flobc.name" . }}-ledger={{ int .Values.ledgers.replicas }}
             {{- end }}

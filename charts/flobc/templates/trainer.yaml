@@ -61,6 +61,9 @@ spec:
             {{- include "flobc.learnerSettings" $ids | nindent 12 }}
             {{- $shards := include "flobc.trainersOwnData" . | empty | ternary .Values.data.shards 1 | int }}
             {{- include "flobc.divisionSetting" (dict "root" . "name" "FLOBC_SHARDS" "value" $shards "key" "shards") | nindent 12 }}
+            {{- if include "flobc.trainersOwnData" . }}
+            - {name: FLOBC_OWN_DATA, value: "true"}
+            {{- end }}
             - {name: FLOBC_KEY, value: "/data/keys/trainer-{index}"}
             - {name: FLOBC_TRAINERS_PER_PROCESS, value: {{ .Values.trainers.perPod | quote }}}
             - {name: FLOBC_MIN_INTERVAL_MS, value: {{ .Values.trainers.minIntervalMs | int64 | quote }}}

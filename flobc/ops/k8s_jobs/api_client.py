@@ -87,7 +87,7 @@ class NamespaceClient:
         """
         labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
         labels |= json.loads(os.environ.get("COMMON_LABELS", "{}"))
-        body = {
+        body: dict[str, object] = {
             "apiVersion": "v1",
             "kind": "ConfigMap" if kind == "configmaps" else "Secret",
             "metadata": {"name": name, "labels": labels, "annotations": {**KEEP, **(annotations or {})}},

@@ -35,12 +35,14 @@ def divide_data(
     Raises:
         UsageError: If the data does not fit the partition or an attack, or the chain forbids this division.
     """
-    groups = [f"{each.group}={each.count}" for each in values.trainer_sets if each.group]
+    groups = [each.group for each in values.trainer_sets if each.group for _ in range(each.count)]
+    if values.own_data and before is not None:  # a party keeps its number and its account while it has no pod
+        groups += before.groups[len(groups) :]
     division = Division(values.shards or int(settings["shards"]), groups)
     attacks = [parse_service_attack(each.attack).attack for each in values.trainer_sets if each.attack]
     if before is not None:
-        _validate_change(genesis, settings, before, division)
-    if genesis.params.privacy.noise and values.has_data and values.trainers > division.shards:
+        _validate_change(genesis, values, settings, before, division)
+    if genesis.params.privacy.noise and not values.own_data and values.trainers > division.shards:
         raise UsageError(
             f"{values.trainers} trainers would share {division.shards} shards, so two of them would each reveal "
             "something about the same examples; with differential privacy, run at most one trainer for each shard."
@@ -64,12 +66,16 @@ def divide_data(
     return replace(division, sizes=get_shards().count_examples())
 
 
-def _validate_change(genesis: Genesis, settings: Mapping[str, str], before: Division, division: Division) -> None:
+def _validate_change(
+    genesis: Genesis, values: ReleaseValues, settings: Mapping[str, str], before: Division, division: Division
+) -> None:
     """Refuse to give examples to other trainers if the chain depends on who has them."""
-    if genesis.params.privacy.noise and division != before:
+    # A party that is added at the end brings new examples. A new pod of a group takes over a shard.
+    kept = division.groups[: len(before.groups)] if values.own_data else division.groups
+    if genesis.params.privacy.noise and Division(division.shards, kept) != before:
         raise UsageError(
-            "Another data.shards or trainers.groups would give examples to a trainer whose privacy account does not "
-            "cover their earlier use; restore these values, or install another release for a new chain."
+            "Other data.shards, trainers.groups or data.parties would give examples to a trainer whose privacy account "
+            "does not cover their earlier use; restore these values, or install another release for a new chain."
         )
 
     has_sites = settings["validator-partition"] == BY_SITE or bool(get_sizes(genesis.params))

@@ -21,7 +21,7 @@ class TrainerSet:
 
     Attributes:
         name: The name of the StatefulSet, and so the beginning of its pods' names.
-        group: The name of its entry in ``trainers.groups``, or "".
+        group: The name of its entry in ``trainers.groups`` or ``data.parties``, or "".
         first: The number of its first pod. No two pods of a release have the same number.
         count: The number of its pods.
         attack: The attack of its trainers, or "".
@@ -56,6 +56,7 @@ class ReleaseValues:
         fixed: The values that are fixed for the life of a chain, by their keys in values.yaml.
         shards: ``data.shards``, or None for one shard for each trainer of the install.
         has_data: Whether the Job can read the data that the trainers divide.
+        own_data: Whether each trainer pod has a data set of its own, as a party has.
         trainer_sets: The trainers' StatefulSets, in the order of their pods' numbers.
         validators: The names of the validators' pods, in the order of their numbers.
     """
@@ -63,6 +64,7 @@ class ReleaseValues:
     fixed: Mapping[str, Any]
     shards: int | None
     has_data: bool
+    own_data: bool
     trainer_sets: tuple[TrainerSet, ...]
     validators: tuple[str, ...]
 
@@ -114,4 +116,11 @@ def parse_release_values(text: str) -> ReleaseValues:
     """Return the values in the JSON that the template ``flobc.jobValues`` writes."""
     given = json.loads(text)
     trainer_sets = tuple(TrainerSet(**each) for each in given["trainerSets"])
-    return ReleaseValues(given["fixed"], given["shards"], given["hasData"], trainer_sets, tuple(given["validators"]))
+    return ReleaseValues(
+        fixed=given["fixed"],
+        shards=given["shards"],
+        has_data=given["hasData"],
+        own_data=given["ownData"],
+        trainer_sets=trainer_sets,
+        validators=tuple(given["validators"]),
+    )

@@ -113,8 +113,8 @@ def create_system(
             "flobc ops genesis --operator KEY."
         )
     validate_admission(settings.params, settings.trainers)
-    for attack in settings.attacks:
-        parse_service_attack(attack)
+    for text in settings.attacks:
+        parse_service_attack(text)
 
     # Dividing the data finds the mistakes that `flobc run` refuses, before anything is written.
     needs_data = (
@@ -240,10 +240,9 @@ def _build_experiment_variables(
 ) -> dict[str, str]:
     """Return the settings of the experimental program for these trainers; none if they are all ordinary."""
     sites = [site.name for site in load_sites(root)] if settings.attacks or plan.slowdowns else []
-    chosen: dict[str, Mapping[int, object]] = {
-        "FLOBC_ATTACKS": choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites),
-        "FLOBC_SLOWDOWNS": choose_slowdowns(plan.slowdowns, settings.trainers, sites),
-    }
+    attacks = choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites)
+    slowdowns = choose_slowdowns(plan.slowdowns, settings.trainers, sites)
+    chosen: dict[str, Mapping[int, object]] = {"FLOBC_ATTACKS": attacks, "FLOBC_SLOWDOWNS": slowdowns}
 
     variables = {}
     for variable, by_trainer in chosen.items():

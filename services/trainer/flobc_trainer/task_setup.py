@@ -55,8 +55,7 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
     **Raises** UsageError if the task's code or model differs from the chain's. If the chain needs differential privacy,
     the error is also raised if the task cannot train with it, or if trainers share examples (PRIV-15).
     """
-    # A single shard is the data of one organisation, so only trainers of the same process share it.
-    repeats = count > 1 if settings.shards == 1 else settings.list_indices()[-1] >= settings.shards
+    repeats = count > settings.shards if settings.own_data else settings.list_indices()[-1] >= settings.shards
     if genesis.params.privacy.noise and (repeats or settings.partition == "shared"):
         raise UsageError(
             f"This trainer would share its examples with another one, so both would reveal something about them. With "
@@ -77,13 +76,16 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
         require_gradients(task)
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
-    return LoadedTask(task, shards, _compute_shares(divided.count_examples(), assignment, count))
+
+    # A party knows the size of its own data only.
+    shares = {} if settings.own_data else _compute_shares(divided.count_examples(), assignment, count)
+    return LoadedTask(task, shards, shares)
 
 
 def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, count: int) -> dict[int, float]:
     if assignment.partition == "shared":
         return {0: 1.0}
-    if sizes is None or assignment.shards == 1:  # a single shard may be one party's part of unknown data
+    if sizes is None:
         return {}
     own = (index % assignment.shards for index in range(assignment.index, assignment.index + count))
     total = sum(sizes)

@@ -275,6 +275,20 @@ def test_invalid_upgrade_that_moves_private_examples_or_adds_a_stranger(api: Api
     assert api.objects == before
 
 
+def test_private_parties_keep_their_places_and_their_keys(api: Api) -> None:
+    """PRIV-15: a party's pod with another number would have a new volume, and so a new privacy account."""
+
+    def upgrade(*names: str) -> int:
+        parties = [{"name": name, "volume": {"configMap": {"name": name}}} for name in names]
+        chain = {"task": "synthetic", "options": ["--dp-noise-multiplier", "2"]}
+        values = {"chain": chain, "data": {"parties": parties}, "validators": {"replicas": 1}}
+        return run_genesis_job(api, values).returncode
+
+    assert upgrade("a", "b") == 0
+    assert api.get_entries("secrets", NAMES["TRAINER_KEYS"]).keys() == {"trainer-a-0", "trainer-b-1"}
+    assert [upgrade(*names) for names in ("abc", "a", "ac")] == [0, 0, 2]
+
+
 def test_only_numbers_that_changed_in_the_values_are_set(api: Api) -> None:
     def scale(ratio: str) -> dict[str, int]:
         api.patches.clear()

@@ -100,7 +100,7 @@ def test_groups_are_a_part_of_the_ratio_and_take_the_first_numbers() -> None:
 
     scaled = render(values | {"ratio": "7:3", "scaling": "external"})
     assert list_trainer_sets(scaled) == groups | {"trainer": (3, None)}
-    assert "statefulsets/r1-flobc-trainer=4:3" in get_pod(scaled, "r1-flobc-scale")["containers"][0]["args"]
+    assert "statefulsets/r1-flobc-trainer=4:3:3" in get_pod(scaled, "r1-flobc-scale")["containers"][0]["args"]
 
 
 def test_no_selector_finds_the_pods_of_another_group() -> None:

@@ -51,12 +51,19 @@ def build_settings(**changes: object) -> TrainerSettings:
     return TrainerSettings(**{**given, **changes})  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(("index", "together", "shards"), [(4, 1, 4), (2, 2, 4), (0, 5, 4), (0, 2, 1)])
+@pytest.mark.parametrize(("index", "together", "shards"), [(4, 1, 4), (2, 2, 4), (0, 5, 4), (0, 2, 1), (1, 1, 1)])
 def test_invalid_examples_of_two_trainers(index: int, together: int, shards: int) -> None:
     """PRIV-15: the epsilon of each trainer would say too little."""
     settings = build_settings(index=index, trainers_per_process=together, shards=shards)
     with pytest.raises(UsageError, match="share its examples"):
         load_task(build_genesis(params=build_private_params()), settings, len(settings.list_indices()))
+
+
+def test_a_party_with_its_own_data_may_have_any_number() -> None:
+    """PRIV-15: the next check, of the task, is reached."""
+    genesis = prepare_chain(make_settings(task="examples.numpy_task:task"), task).genesis
+    with pytest.raises(UsageError, match="gradients of single examples"):
+        load_task(replace(genesis, params=build_private_params()), build_settings(index=3, shards=1, own_data=True), 1)
 
 
 def test_invalid_task_of_a_trainer() -> None:
