@@ -88,5 +88,5 @@ def spell_site(site: str) -> str:
     ['north.csv', 'zurich-ward-2', 'site-17']
     """
     letters = unicodedata.normalize("NFKD", site.casefold()).encode("ascii", "ignore").decode()
-    name = re.sub(r"[^a-z0-9.]+", "-", letters).strip(".-")
+    name = re.sub(r"\.?[^a-z0-9.]+", "-", letters).strip(".-")
     return name if is_valid_name(name) else f"site-{name}"
