@@ -25,8 +25,10 @@ from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.slow
 
-ARGUMENTS = ["--task", "synthetic", "--validators", "4", "--admission", "invite"]
-VALUES = {"ratio": "1:4", "chain": {"task": "synthetic"}}
+TASK = "synthetic:parameters=1000"
+"""It needs no torch, whose import would take most of each Job's time. But it cannot train privately."""
+ARGUMENTS = ["--task", TASK, "--validators", "4", "--admission", "invite"]
+VALUES = {"ratio": "1:4", "chain": {"task": TASK}}
 NAMES = {
     "CHAIN": "r1-flobc-chain",
     "TRAINER_KEYS": "r1-flobc-trainer-keys",
@@ -209,15 +211,15 @@ def read_division(api: Api) -> tuple[dict[str, str], Division | None]:
 
 def test_the_trainers_of_an_install_are_founders_and_divide_all_data(api: Api, tmp_path: Path) -> None:
     groups = [{"name": "noisy", "replicas": 1, "attack": "gaussian:std=0.1"}]
-    values = {"ratio": "3:1", "chain": {"task": "synthetic"}, "trainers": {"groups": groups}}
+    values = {"ratio": "3:1", "chain": {"task": TASK}, "trainers": {"groups": groups}}
     values["data"] = {"partition": "dirichlet:0.5"}
     done = run_genesis_job(api, values)
     assert done.returncode == 0, done.stderr
 
     settings, division = read_division(api)
-    of_run = resolve_keywords(task="synthetic", trainers=3, partition="dirichlet:0.5")
+    of_run = resolve_keywords(task=TASK, trainers=3, partition="dirichlet:0.5")
     assert settings == {"shards": "3", "partition": "dirichlet:0.5", "validator-partition": "iid"}
-    assert division.sizes == [len(shard) for shard in build_shards(of_run, get_task("synthetic")).trainers]
+    assert division.sizes == [len(shard) for shard in build_shards(of_run, get_task(TASK)).trainers]
     pods = ["trainer-noisy-0", "trainer-1", "trainer-2", "validator-0"]
     assert set(load_chain(api, tmp_path).names.values()) == {f"r1-flobc-{pod}" for pod in pods}
 
@@ -252,7 +254,7 @@ def test_pods_get_the_partitions_that_the_task_chooses(api: Api, tmp_path: Path)
     ],
 )
 def test_invalid_division_or_attack_stores_no_chain_and_no_node_s_key(api: Api, values: dict, words: str) -> None:
-    refused = run_genesis_job(api, {"ratio": "3:1", "chain": {"task": "synthetic:classes=10"}, **values})
+    refused = run_genesis_job(api, {"ratio": "3:1", "chain": {"task": f"{TASK},classes=10"}, **values})
     assert refused.returncode == 2
     (sentence,) = refused.stderr.splitlines()
     assert words in sentence
