@@ -190,7 +190,10 @@ def find_nonfinite_training_value(task: Task, assignment: ShardAssignment, ahead
     """
     if has_capability(task, PartitionedTask):
         return None  # only the task can read its data
-    gap = _load_dealt_training(task, assignment).find_nonfinite_value((assignment.index + ahead) % assignment.shards)
+
+    shards = build_training_shards(task, assignment).trainers
+    assert isinstance(shards, LazyShards)
+    gap = shards.find_nonfinite_value((assignment.index + ahead) % assignment.shards)
     return None if gap is None else f"the training data's {gap}"
 
 
@@ -267,11 +270,6 @@ def _load_splits(task: Task, directory: Path | None, seed: int) -> Splits:
 def find_source(directory: Path | None, seed: int) -> DataSource:
     """Return the data source of a chain with this seed."""
     return DataSource(directory, seed=derive_seed(seed, "data"))
-
-
-def _load_dealt_training(task: Task, assignment: ShardAssignment) -> LazyShards:
-    splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    return _deal_training(splits, assignment.shards, assignment.partition, assignment.seed)
 
 
 def deal_examples(

@@ -6,7 +6,8 @@
     DIR/kafka/  DIR/redis/             the servers' data and logs  DIR/initial/      the first model
     DIR/nodes/NAME/                    a node's key, data, log and process number
     DIR/traces/NAME.jsonl              a node's spans, with --traces
-    DIR/best/                          the best model at the last stop  DIR/shards.json   the shards' sizes
+    DIR/best/                          the best model at the last stop
+    DIR/shards.json                    the number of examples in each shard
 
 ``DIR/system.json`` is written before the first process starts, so ``flobc down`` and the next ``flobc up`` find what an
 interrupted start left running.
