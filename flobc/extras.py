@@ -28,6 +28,8 @@ EXTRAS = {
         "google.protobuf",
         "kafka",
         "crc32c",
+        "authlib",
+        "requests",
         "redis",
         "prometheus_client",
         "opentelemetry.sdk",

@@ -199,7 +199,6 @@ class ResolvedSettings:
 
 def describe_fault_tolerance(validators: int) -> str | None:
     """Return a warning if the chain tolerates no faulty validator, else None (CHAIN-5)."""
-
     if get_fault_tolerance(validators):
         return None
     subject = "1 validator tolerates" if validators == 1 else f"{validators} validators tolerate"

@@ -38,7 +38,6 @@ class NodeClock:
 
     def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Schedule ``work``. It takes ``duration_ms`` of true time, whatever this node's clock shows."""
-
         self.jobs[kind] += 1
 
         def finish(result: T) -> None:

@@ -143,7 +143,7 @@ def test_invalid_signature_with_any_bit_flipped(bit, message):
 
 
 def test_invalid_signature_malleated():
-    """s + L signs the same thing by the equation, and must not be a second signature."""
+    """S + L signs the same thing by the equation, and must not be a second signature."""
     signature = ALICE.sign(b"vote")
     s = int.from_bytes(signature[32:], "little") + L
     assert not verify_signature(ALICE.public_key, b"vote", signature[:32] + s.to_bytes(32, "little"))

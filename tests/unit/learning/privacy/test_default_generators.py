@@ -131,7 +131,7 @@ def test_the_initial_seed_of_torch_is_secret():
 
 
 def test_a_seed_for_all_gpus_is_mixed_too(monkeypatch):
-    """transformers sets it last. A second generator of the CPU stands for that of a GPU."""
+    """Transformers sets it last. A second generator of the CPU stands for that of a GPU."""
     second = torch.Generator()
     monkeypatch.setattr(default_generators, "list_torch_generators", lambda: (torch.default_generator, second))
     with default_generators.mixing_seeds(SECRETS[0]):
@@ -141,7 +141,7 @@ def test_a_seed_for_all_gpus_is_mixed_too(monkeypatch):
 
 
 def test_a_seed_function_is_mixed_under_all_names_after_a_library_has_decorated_one(monkeypatch, request):
-    """torch's compiler does this, and every optimiser imports it."""
+    """Torch's compiler does this, and every optimiser imports it."""
     inner = torch.manual_seed
     monkeypatch.setattr(torch, "manual_seed", functools.wraps(inner)(functools.partial(inner)))
     seed_calls._find_names.cache_clear()
