@@ -32,7 +32,7 @@ from flobc.protocol.update_protection import (
     get_protection,
     validate_protection,
 )
-from flobc.protocol.versions import has_other_version, is_current, require_current
+from flobc.protocol.versions import has_other_version, is_current_protocol, require_current
 
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
@@ -168,7 +168,7 @@ def decode_genesis(data: bytes, source: str, release: str | None = None) -> Gene
     **Raises** VersionError if it has another protocol version, and RemoteProtocolError if it is damaged.
     """
     version = int.from_bytes(data[:2], "big")
-    if has_other_version(data) or not is_current((genesis := decode(Genesis, data)).version):
+    if has_other_version(data) or not is_current_protocol((genesis := decode(Genesis, data)).version):
         require_current(version, f"The chain in {source}", release)
     return genesis
 

@@ -55,7 +55,7 @@ def has_other_version(data: bytes) -> bool:
     return len(data) >= 2 and data[0] == 0 and data[1] not in (0, PROTOCOL_VERSION)
 
 
-def is_current(version: int) -> bool:
+def is_current_protocol(version: int) -> bool:
     """Return whether this release runs chains of this protocol version."""
     return version == PROTOCOL_VERSION
 
@@ -94,7 +94,7 @@ def require_current(version: int, subject: str, release: str | None = None) -> N
 
     **Raises** OldVersionError, UnknownVersionError.
     """
-    if not is_current(version):
+    if not is_current_protocol(version):
         error = UnknownVersionError if is_unknown(version) else OldVersionError
         raise error(f"{subject} has {describe_protocol(version, release)}.")
 

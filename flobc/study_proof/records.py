@@ -18,7 +18,7 @@ from flobc.protocol.versions import (
     PROTOCOL_VERSION,
     describe_protocol,
     has_other_version,
-    is_current,
+    is_current_protocol,
     is_unknown,
     require_current,
 )
@@ -303,13 +303,13 @@ def find_protocol(proposal: bytes) -> int | None:
         return None
     data = proposal[end : end + 2]
     version = int.from_bytes(data, "big")
-    return version if is_current(version) or has_other_version(data) else None
+    return version if is_current_protocol(version) or has_other_version(data) else None
 
 
 def find_other_version(record: BoardRecord) -> OtherVersion | None:
     """Return None unless the record is a proposal that this release cannot read (STUDY-16)."""
     version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
-    if version is None or is_current(version):
+    if version is None or is_current_protocol(version):
         return None
     head = decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)])
     return OtherVersion(head.name, version, record.site, head.dataset, head.sites)

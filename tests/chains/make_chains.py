@@ -29,7 +29,7 @@ TASK = "synthetic:examples=600,features=2,classes=3"
 """A model of 195 parameters."""
 
 
-def is_current(path: Path) -> bool:
+def has_current_protocol(path: Path) -> bool:
     """Return whether a chain is stored at ``path`` and has the current protocol version."""
     if not path.exists():
         return False
@@ -51,7 +51,7 @@ def make_chain(scenario: dict[str, Any], path: Path) -> str:
 def main(names: Sequence[str], folder: Path = FOLDER) -> None:
     """Make the named chains, or all that need it, and enter their heads in heads.json."""
     scenarios = yaml.safe_load((folder / "scenarios.yaml").read_text())
-    current = [name for name in scenarios if is_current(folder / f"{name}.flobc.zip")]
+    current = [name for name in scenarios if has_current_protocol(folder / f"{name}.flobc.zip")]
     names = list(scenarios) if list(names) == ["--all"] else names
     for name in sorted(set(names).intersection(current)) if find_protocol_release(PROTOCOL_VERSION) else ():
         sys.exit(

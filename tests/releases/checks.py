@@ -10,7 +10,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 import pytest
 
 from flobc.cli.main import main
-from flobc.protocol.versions import PAGE_FORMAT, find_protocol_release, is_current
+from flobc.protocol.versions import PAGE_FORMAT, find_protocol_release, is_current_protocol
 from flobc.studies.site.directory import load_document
 from flobc.studies.site.requests import RestoreAccount
 from flobc.study_proof.federation import Card, validate_card
@@ -91,7 +91,7 @@ def check_refusals(folder):
 def check_site(folder, name):
     """The site keeps its account and its files. It reads its studies if they have this protocol version."""
     facts = read_facts(folder)
-    is_readable = is_current(facts["protocol"])
+    is_readable = is_current_protocol(facts["protocol"])
     root = folder / "sites" / name
     validate_card(load_document(Card, root / f"{name}.card"))
     log = (root / "public" / "audit.jsonl").read_bytes()
@@ -123,7 +123,9 @@ def check_lost_state(folder, name):
     with stored_sites(lost, [name]) as sites:
         assert sites[name].ask(RestoreAccount(name)) == ""
         facts = read_facts(folder)
-        expected = pytest.approx(facts["epsilon"]) if is_current(facts["protocol"]) else None  # None: without noise
+        expected = (
+            pytest.approx(facts["epsilon"]) if is_current_protocol(facts["protocol"]) else None
+        )  # None: without noise
         assert sites[name].overview.datasets["genomes"].spent == expected
 
 
@@ -136,7 +138,7 @@ def check_source(folder):
 
 def check_files(folder, name="south"):
     check_source(folder)
-    if is_current(read_facts(folder)["protocol"]):
+    if is_current_protocol(read_facts(folder)["protocol"]):
         check_model(folder)
         check_results(folder)
         flobc("verify", folder / "chain.flobc.zip")

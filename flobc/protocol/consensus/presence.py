@@ -56,7 +56,7 @@ def is_over(state: ChainState) -> bool:
     return is_open and are_too_few_left(state.params, len(trainers), len(finished))
 
 
-def is_current(state: ChainState, record: Presence) -> bool:
+def is_newest_presence(state: ChainState, record: Presence) -> bool:
     """Return whether a member's record is newer than all that the log has about this trainer (SYNC-22)."""
     entry = state.core.trainers.get(record.trainer)
     if entry is None:
@@ -66,7 +66,7 @@ def is_current(state: ChainState, record: Presence) -> bool:
 
 def is_applicable(state: ChainState, record: Presence) -> bool:
     """Return whether a record with a valid signature would change its trainer's status now (SYNC-22 to SYNC-24)."""
-    if not is_current(state, record) or record.height > state.core.height:
+    if not is_newest_presence(state, record) or record.height > state.core.height:
         return False
     entry = state.core.trainers[record.trainer]
     if record.status is Status.PRESENT:

@@ -24,7 +24,7 @@ from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.ballots import MAX_BALLOTS, MAX_LIST_LENGTH, MAX_VOTES, pack_votes
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
-from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_current
+from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_newest_presence
 from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, get_timer_step
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -144,7 +144,7 @@ def on_presence(role: ValidatorRole, state: ChainState, record: Presence) -> Val
     held = role.presences.get(record.trainer)
     if held is not None and (record.height, record.number) <= (held.height, held.number):
         return role
-    if record.chain != state.chain or not is_current(state, record) or not verify_message(record):
+    if record.chain != state.chain or not is_newest_presence(state, record) or not verify_message(record):
         return role
     return replace(role, presences={**role.presences, record.trainer: record})
 
@@ -248,7 +248,7 @@ def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
             if is_base_allowed(state.params.sync, height, state.height)
         },
         evidence={key: item for key, item in role.evidence.items() if _is_evidence_due(state, item)},
-        presences={key: item for key, item in role.presences.items() if is_current(state, item)},
+        presences={key: item for key, item in role.presences.items() if is_newest_presence(state, item)},
     )
 
 

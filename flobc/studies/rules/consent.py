@@ -25,7 +25,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.quorum import get_quorum
 from flobc.protocol.update_protection import get_protection
-from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current, is_unknown
+from flobc.protocol.versions import PROTOCOL_VERSION, describe_protocol, is_current_protocol, is_unknown
 from flobc.studies.rules.board import MAX_REASON_BYTES, QUOTA_BYTES, Board, BoardStudy, count_charge
 from flobc.studies.rules.checks import WITHOUT_VALUES, Check
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort
@@ -133,7 +133,7 @@ class Participation:
     @property
     def has_readable_proof(self) -> bool:
         """Whether the study has started here, in this release's protocol version."""
-        return self.proof is not None and is_current(self.protocol)
+        return self.proof is not None and is_current_protocol(self.protocol)
 
 
 @dataclass(frozen=True)
@@ -335,7 +335,7 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     for item in state.participations:
         if item.proof is None and item.end is None and _has_used(state, board, item.study):
             state = _end_forgotten(state, item)
-        elif item.end is None and not is_current(item.protocol):
+        elif item.end is None and not is_current_protocol(item.protocol):
             state = _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
         elif item.proof is None and item.end is None:
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
@@ -379,7 +379,7 @@ def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> lis
             not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s)
         )
     ]
-    current = (item for item in state.participations if is_current(item.protocol))
+    current = (item for item in state.participations if is_current_protocol(item.protocol))
     running = (item for item in current if item.proof and not item.end and item.study in board.studies)
     again = [
         board.studies[item.study].proposed for item in running if state.find_approval(item.study) or not item.has_chain

@@ -13,7 +13,7 @@ from flobc.analysis.site_table import SiteTable
 from flobc.learning.data.disclosure import FEWEST_PERSONS
 from flobc.ports.sites import Queue
 from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.versions import PROTOCOL_VERSION, is_current
+from flobc.protocol.versions import PROTOCOL_VERSION, is_current_protocol
 from flobc.studies.results.figures import SiteFigures
 from flobc.studies.rules.board import Board, BoardStudy
 from flobc.studies.rules.checks import Finding
@@ -300,7 +300,7 @@ def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[P
 
 def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, ...]:
     """Return the studies that the site or the board knows, but this release cannot read (STUDY-16)."""
-    unreadable = (item for item in state.participations if not is_current(item.protocol))
+    unreadable = (item for item in state.participations if not is_current_protocol(item.protocol))
     own = {item.study: OtherVersion(item.name, item.protocol) for item in unreadable}
     return tuple({**own, **board.list_unanswerable()}.values())
 

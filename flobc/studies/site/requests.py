@@ -8,7 +8,7 @@ from typing import Any
 from flobc.errors import MAX_QUOTED, DataError, RemoteProtocolError
 from flobc.ports.sites import Queue
 from flobc.protocol.encoding import Digest, decode, encode
-from flobc.protocol.versions import describe_protocol, is_current
+from flobc.protocol.versions import describe_protocol, is_current_protocol
 from flobc.study_proof.federation import FederationVersion
 from flobc.study_proof.records import Proposal, Stop, find_protocol
 
@@ -103,7 +103,7 @@ def decode_request(queue: Queue, data: bytes) -> Request:
     if kind is None:
         raise DataError(f"the queue {queue} takes no such request")
     version = find_protocol(body) if kind is Proposal else None
-    if version is not None and not is_current(version):
+    if version is not None and not is_current_protocol(version):
         raise DataError(f"the proposal has {describe_protocol(version)}; propose it with the site's release")
     try:
         request: Request = decode(kind, body)

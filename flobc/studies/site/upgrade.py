@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from flobc.errors import DataError, OldVersionError
-from flobc.protocol.versions import describe_protocol, is_current
+from flobc.protocol.versions import describe_protocol, is_current_protocol
 from flobc.studies.rules.consent import SiteState
 from flobc.studies.site.requests import Decline, decode_request
 
@@ -22,7 +22,7 @@ def require_no_old_study(state: SiteState, decisions: Iterable[bytes] = ()) -> N
             if isinstance(request := decode_request("decisions", data), Decline):
                 left.add(request.study)
     running = (item for item in state.participations if item.proof and not item.end and item.study not in left)
-    if old := [item for item in running if not is_current(item.protocol)]:
+    if old := [item for item in running if not is_current_protocol(item.protocol)]:
         names = ", ".join(item.name for item in old)
         raise OldVersionError(
             f"This release cannot take over the site while it runs {names}, so nothing was changed. Such a study has "

@@ -116,7 +116,7 @@ class StudyNodes:
         for name, item in known.items():
             if item.end and name not in started and not (self._directory.studies / name).exists():
                 continue
-            if not versions.is_current(item.protocol):
+            if not versions.is_current_protocol(item.protocol):
                 self._remove_old(item, is_started=name in started)
                 continue
             run = self._find_run(item, now_s)

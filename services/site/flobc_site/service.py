@@ -31,7 +31,7 @@ from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.versions import is_current
+from flobc.protocol.versions import is_current_protocol
 from flobc.runtime.connection_monitor import ConnectionMonitor, list_certificate_files
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import EXIT_USAGE, get_exit_code
@@ -420,7 +420,7 @@ class SiteService:
         inputs = (site.policy, site.checks, state, board, self._outcomes.outcomes)
         if inputs != self._views[0]:
             pending = (item for item in state.participations if item.proof is None and item.end is None)
-            readable = (item.study for item in pending if is_current(item.protocol))
+            readable = (item.study for item in pending if is_current_protocol(item.protocol))
             views = describe_studies(site, state, known, map(self._load_proposal, readable))
             self._views = (inputs, [self._add_result(self._add_outcome(view)) for view in views])
         self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
