@@ -118,7 +118,7 @@ def build_join(genesis: Genesis, trainer: Identity, name: str, invited: Invited 
 def find_join(genesis: Genesis, trainer: Identity, name: str, invitation: Path | None) -> Join | None:
     """Return a trainer's request to join, or None if the genesis already contains the trainer.
 
-    Only the chain's state tells whether it will be granted (``find_health_issue``). **Raises** like
+    Only the chain's state tells whether it will be granted (``find_join_refusal``). **Raises** like
     ``load_invitation``.
     """
     if trainer.public_key in genesis.trainers:
@@ -126,7 +126,7 @@ def find_join(genesis: Genesis, trainer: Identity, name: str, invitation: Path |
     return build_join(genesis, trainer, name, None if invitation is None else load_invitation(invitation, genesis))
 
 
-def find_health_issue(state: ChainState, join: Join) -> str | None:
+def find_join_refusal(state: ChainState, join: Join) -> str | None:
     """Return why the chain will not grant this request unless a plan changes it, or None (CHAIN-9).
 
     A full block is not such a reason, because the next block may have room.

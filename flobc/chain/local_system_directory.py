@@ -111,7 +111,7 @@ def get_process(root: Path, role: str, index: int) -> DetachedProcess:
     return DetachedProcess(name, directory / "pid", directory / "log")
 
 
-def load_reader(root: Path) -> list[Identity]:
+def load_validator_keys(root: Path) -> list[Identity]:
     """Return a validator's signing key, which reads the encrypted updates from before its first reading key.
 
     Return nothing if there is none that this user may read, because only ``verify --full`` needs it.

@@ -65,16 +65,24 @@ class ModelHistory:
     raise TransientError.
     """
 
-    def __init__(self, genesis: Genesis, stores: LedgerStores, validators: ModelSource) -> None:
+    def __init__(
+        self,
+        genesis: Genesis,
+        stores: LedgerStores,
+        validators: ModelSource,
+        *,
+        on_fetch: Callable[[str, int], None] = lambda _form, _size_bytes: None,
+    ) -> None:
         self._genesis = genesis
         self._stores = stores
         self._validators = validators
+        self._on_fetch = on_fetch
+
         self._coding = build_step_coding(genesis)
         self._first = ModelEntry(0, (genesis.initial_model,), None)
         self.longest_interval = choose_interval(self._coding.steps_per_model)
         self.interval = self.longest_interval
-        self.on_fetch: Callable[[str, int], None] = lambda _form, _size_bytes: None
-        """Called with ``step`` or ``model`` and the size of everything that came from a validator."""
+
         self._checked_first = False
         self._compared = build_initial_state(genesis).head.certified_header
         self._ready: tuple[int, bytes] | None = None
@@ -283,13 +291,13 @@ class ModelHistory:
     def _fetch_step(self, digest: bytes) -> bytes | None:
         step = self._validators.get_step(digest, self._coding.size_bytes)
         if step is not None:
-            self.on_fetch("step", len(step))
+            self._on_fetch("step", len(step))
         return step
 
     def _fetch_vector(self, digest: bytes) -> bool:
         vector = self._validators.get_model(digest)
         if vector is not None:
-            self.on_fetch("model", vector.nbytes)
+            self._on_fetch("model", vector.nbytes)
             self._stores.models.put(digest, vector)
         return vector is not None
 

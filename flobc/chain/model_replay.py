@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.block_checks import damage_breaks, require_model_digest
 from flobc.chain.readers import ChainReader
@@ -54,12 +56,15 @@ class ModelReplay:
     ``proven_updates`` has the ids of the updates whose stored payload was found to be the certified one.
     """
 
-    def __init__(self, reader: ChainReader, parent: Header | None = None) -> None:
+    def __init__(
+        self, reader: ChainReader, parent: Header | None = None, vectors: Mapping[bytes, Vector] | None = None
+    ) -> None:
         self._reader = reader
         self._engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
         self._parent = parent or build_initial_state(reader.genesis).head.header
         self._params = (self._parent.next_configuration or reader.light_client.find_configuration(self._parent)).params
-        self.vectors: dict[bytes, Vector] = {}
+
+        self.vectors = dict(vectors or {})
         self.lacks_base = False
         self.proven_updates: list[bytes] = []
 

@@ -216,7 +216,7 @@ class Stores:
     """A chain's log and stores.
 
     - ``keeps_payloads``: whether payloads are kept after their round, so that models can be recomputed.
-    - ``keep_test``: function that stores the result of a model's test.
+    - ``record_test``: function that stores the result of a model's test.
     - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
       which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
     - ``open_residuals``: function that opens the store of residuals of the trainer with this number.
@@ -229,7 +229,7 @@ class Stores:
     blocks: BlockStore
     seals: SealStore
     keeps_payloads: bool = True
-    keep_test: Callable[[TestReport], None] = lambda _: None
+    record_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
     open_residuals: Callable[[int], ModelStore] = lambda _: MemoryModels()
     state_directory: Path | None = None
@@ -264,7 +264,7 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
             FileModels(root / "models"),
             FileBlocks(root / "blocks", head),
             FileSeals(root / "seals", log.sync),
-            keep_test=functools.partial(append_test, root),
+            record_test=functools.partial(append_test, root),
             open_residuals=functools.partial(open_residual_files, root),
             state_directory=root / "local",
         )

@@ -296,9 +296,7 @@ class Verification:
         if start is None or (start.height == 1 and not base):
             return ModelReplay(self._reader)
         self._base_height = start.height
-        replay = ModelReplay(self._reader, start.block.header)
-        replay.vectors = dict(base or {})
-        return replay
+        return ModelReplay(self._reader, start.block.header, base)
 
     def run(self) -> VerifyReport:
         """Check everything. **Raises** like ``verify_chain``."""

@@ -243,8 +243,7 @@ def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple
             f"The model of height {height} is not stored in {reader.name}.{earlier} Choose a newer block, or a copy "
             "of the chain with that model."
         )
-    replay = ModelReplay(reader, header)
-    replay.vectors = vectors
+    replay = ModelReplay(reader, header, vectors)
     for block in filter(None, blocks[-2::-1]):
         missing = replay.advance(block)
         if missing is not None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from flobc.analysis.site_table import WINDOW
-from flobc.chain.invitations import find_health_issue
+from flobc.chain.invitations import find_join_refusal
 from flobc.errors import FlobcError
 from flobc.ports.ledger_client import TrainerNotice
 from flobc.ports.scheduler import Scheduler
@@ -119,7 +119,7 @@ class Participation:
 
     def on_join(self, state: ChainState, join: Join) -> bool:
         """Return whether the chain may grant a request to join. If not, report the cause."""
-        health_issue = find_health_issue(state, join)
+        health_issue = find_join_refusal(state, join)
         if health_issue is not None:
             self._health_issues.report(self._name, f"the chain does not admit it: {health_issue}")
         return health_issue is None

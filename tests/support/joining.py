@@ -1,6 +1,6 @@
 """Ask a chain to admit a trainer, without a trainer's service."""
 
-from flobc.chain.invitations import find_health_issue
+from flobc.chain.invitations import find_join_refusal
 from flobc.chain.member_requests import send_requests
 from flobc.errors import UsageError
 from flobc.ports.ledger_client import LedgerPeer
@@ -19,7 +19,7 @@ def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, joi
     def is_admitted(state: ChainState, _: Request) -> bool:
         if join.trainer in state.core.trainers:
             return True
-        health_issue = find_health_issue(state, join)
+        health_issue = find_join_refusal(state, join)
         if health_issue is not None:
             raise UsageError(f"The chain does not admit this trainer: {health_issue}")
         return False

@@ -11,7 +11,7 @@ from pathlib import Path
 from flobc.adapters.grpc import Timeouts, TlsSettings
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
-from flobc.chain.local_system_directory import find_model, find_payload, load_plan, load_reader, open_secrets
+from flobc.chain.local_system_directory import find_model, find_payload, load_plan, load_validator_keys, open_secrets
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.run_directory import load_genesis, require_usable
@@ -401,7 +401,7 @@ class SystemReader(RemoteReader):
         self.name = str(root)
         self._root = root
 
-        self.keys = load_reader(root)
+        self.keys = load_validator_keys(root)
         self.secrets = open_secrets(root, self.genesis)
 
     def _open_again(self) -> ChainReader:

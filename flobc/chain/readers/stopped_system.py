@@ -21,7 +21,7 @@ from flobc.chain.local_system_directory import (
     find_sealed_height,
     is_served,
     load_best,
-    load_reader,
+    load_validator_keys,
     open_secrets,
 )
 from flobc.chain.readers.base import ChainReader, build_start_state
@@ -60,7 +60,7 @@ class OfflineReader(ChainReader):
         super().__init__(str(root), genesis, max(self._blocks, default=0), checkpoint)
         self._require_sealed()
 
-        self.keys = load_reader(root)
+        self.keys = load_validator_keys(root)
         self.secrets = open_secrets(root, self.genesis)
         self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis)[1]))
 

@@ -495,7 +495,7 @@ class SimulationEngine:
 
         def keep(metrics: dict[str, float]) -> None:
             report = TestReport(height, metrics.pop("loss"), metrics)
-            self._deps.stores.keep_test(report)
+            self._deps.stores.record_test(report)
             if self.collector.on_test(report):
                 self._rounds = min(self._rounds, self.state.height)
 

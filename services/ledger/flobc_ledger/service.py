@@ -64,8 +64,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     kafka = settings.build_kafka("ledger")
 
     peers = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
-    models = ModelHistory(genesis, stores, peers)
-    models.on_fetch = count_fetched(loop.metrics)
+    models = ModelHistory(genesis, stores, peers, on_fetch=count_fetched(loop.metrics))
     server = _build_server(chain, stores, models, settings, loop)
     server.set_serving(False)
     log = None

@@ -20,8 +20,8 @@ from flobc.chain.invitations import (
     Invited,
     build_join,
     create_invitation,
-    find_health_issue,
     find_join,
+    find_join_refusal,
     load_invitation,
 )
 from flobc.chain.member_requests import send_requests
@@ -90,7 +90,7 @@ def test_invalid_who_may_not_ask_is_told_why(tmp_path: Path) -> None:
     ):
         join = find_join(genesis, NEWCOMER, "joiner", None)
         assert join is not None
-        assert sentence in (find_health_issue(build_initial_state(genesis), join) or "")
+        assert sentence in (find_join_refusal(build_initial_state(genesis), join) or "")
 
 
 @pytest.mark.parametrize("change", ["secret", "invitation", "format", "empty", "cut"])
