@@ -215,7 +215,7 @@ def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
 class Stores:
     """A chain's log and stores.
 
-    - ``keeps_payloads``: whether payloads are kept after their round, so that models can be recomputed.
+    - ``keep_payloads``: whether payloads are kept after their round, so that models can be recomputed.
     - ``record_test``: function that stores the result of a model's test.
     - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
       which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
@@ -228,17 +228,17 @@ class Stores:
     models: ModelStore
     blocks: BlockStore
     seals: SealStore
-    keeps_payloads: bool = True
+    keep_payloads: bool = True
     record_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
     open_residuals: Callable[[int], ModelStore] = lambda _: MemoryModels()
     state_directory: Path | None = None
 
 
-def build_memory_stores(genesis: Genesis, *, keeps_payloads: bool = True) -> Stores:
+def build_memory_stores(genesis: Genesis, *, keep_payloads: bool = True) -> Stores:
     """Return empty stores in memory."""
     head = build_initial_state(genesis).head_digest
-    return Stores(MemoryLog(), MemoryPayloads(), MemoryModels(), MemoryBlocks(head), MemorySeals(), keeps_payloads)
+    return Stores(MemoryLog(), MemoryPayloads(), MemoryModels(), MemoryBlocks(head), MemorySeals(), keep_payloads)
 
 
 def open_residual_files(root: Path, trainer: int) -> ModelStore:

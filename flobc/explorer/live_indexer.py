@@ -93,8 +93,8 @@ class FollowerStatus:
 class Indexer:
     """Adds the blocks that a reader follows to the index. ``on_change`` is called on its thread after each step."""
 
-    def __init__(self, reader: ChainReader, index: Index) -> None:
-        self.on_change: Callable[[FollowerStatus], None] = lambda _: None
+    def __init__(self, reader: ChainReader, index: Index, on_change: Callable[[FollowerStatus], None]) -> None:
+        self._on_change = on_change
         self._reader = reader
         self._index = index
         self._client = reader.light_client
@@ -142,7 +142,7 @@ class Indexer:
             if trouble != self._trouble:
                 logger.warning("cannot follow the chain: %s", trouble, exc_info=defect)
             self._trouble = trouble
-            self.on_change(self.condition)
+            self._on_change(self.condition)
 
     def _follow(self) -> None:
         """Follow the chain until an error occurs.
@@ -157,7 +157,7 @@ class Indexer:
         self._target = target  # from now on, pages may say that the index is up to date
         if self._index.height >= self._target:
             self._trouble = None
-        self.on_change(self.condition)
+        self._on_change(self.condition)
         first = max(self._index.height + 1, self._reader.read_first())
         if first > self._index.height + 1:
             self._index.clear()  # the source has deleted the next block, and the index has no gaps
@@ -229,7 +229,7 @@ class Indexer:
             self._index.add(self._waiting)
             self._waiting = []
             self._trouble = None
-            self.on_change(self.condition)
+            self._on_change(self.condition)
 
 
 MIN_GAP_S = 0.5

@@ -182,11 +182,10 @@ class Explorer:
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
         self._sites = IndexedSites(self.index, annotations.sites, name)
-        self.follower = Indexer(reader, self.index)
+        self.follower = Indexer(reader, self.index, self._on_change)
         self._client = reader.light_client
         self.verification = Verification(reader, meter)
         self.hub = EventBroadcaster(self.render_event, lambda viewers: meter.set("flobc_web_viewers", viewers))
-        self.follower.on_change = self._on_change
         meter.set("flobc_web_viewers", 0)
         self._templates = build_environment()
         self._templates.tests["numbered"] = is_numbered

@@ -170,7 +170,7 @@ class UpdateEngine:
         size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
         positions = range(len(headers))
         try:
-            source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding, keeps=False)
+            source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding, caches=False)
             for index, (start, stop) in enumerate(source.parts):
                 entries = recall(index, partial(source.read_entries, index, positions))
                 if entries is not None:

@@ -23,9 +23,7 @@ AddTraining = Callable[[Training, Finish[Any], Callable[[Any], None]], None]
 """Function that adds a training to a batch with trainings of other trainers; see ``BatchedTraining.add``."""
 
 
-def train_jointly(
-    engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]
-) -> list[R | None]:
+def train_batch(engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]) -> list[R | None]:
     """Run several trainings and return the result of each ``finish``.
 
     All trainings must have the same model and the same settings. If the model is no longer stored, all results are
@@ -65,7 +63,7 @@ class BatchedTraining:
         self._waiting = []
         for group in groups.values():
             trainings, finishes, dones = zip(*group, strict=True)
-            work = partial(train_jointly, self._engine, trainings, finishes)
+            work = partial(train_batch, self._engine, trainings, finishes)
             self._scheduler.submit("train", work, 0, partial(_hand_out, dones))
 
 

@@ -61,14 +61,15 @@ class Environment:
 
 
 class LogFollower(Follower):
-    """Applies the records of a log to the chain's state and calls the listeners, in the order in which they were added.
+    """Applies the records of a log to the chain's state, and tells its subscribers what each record did.
 
-    - ``on_record``: after each record that changed the state.
-    - ``on_refused``: after each record that was rejected.
-    - ``on_commit``: after each certified block.
-    - ``on_closed``: after each round that closed.
-    - ``on_recovery``: after the log continued from a later round (CHAIN-21), before ``on_closed``.
-    - ``on_lost``: when a published record was lost or rejected. Nodes must then derive their duties again.
+    Args:
+        state: The state before the record at ``offset``.
+        offset: The offset of the next record to apply.
+        fold: Applies one record to a state. Simulations pass ``SharedLog.recall``, so that nodes share the result.
+
+    Attributes:
+        rejected: How many records were rejected, by the id of the rule that they broke.
     """
 
     def __init__(
@@ -77,55 +78,100 @@ class LogFollower(Follower):
         self.state = state
         self.offset = offset
         self.rejected: Counter[str] = Counter()
-        self.on_record: list[Callable[[Step], None]] = []
-        self.on_refused: list[Callable[[Step], None]] = []
-        self.on_commit: list[Callable[[ChainState], None]] = []
-        self.on_closed: list[Callable[[ChainState], None]] = []
-        self.on_recovery: list[Callable[[ChainState], None]] = []
-        self.on_lost: list[Callable[[], None]] = []
         self._fold = fold
-        self._refused: set[bytes] = set()
+        self._refused: set[bytes] = set()  # own records that were rejected since the last block
+
+        self._on_record: list[Callable[[Step], None]] = []
+        self._on_refused: list[Callable[[Step], None]] = []
+        self._on_commit: list[Callable[[ChainState], None]] = []
+        self._on_recovery: list[Callable[[ChainState], None]] = []
+        self._on_closed: list[Callable[[ChainState], None]] = []
+        self._on_lost: list[Callable[[], None]] = []
+
+    def subscribe(
+        self,
+        *,
+        on_record: Callable[[Step], None] | None = None,
+        on_refused: Callable[[Step], None] | None = None,
+        on_commit: Callable[[ChainState], None] | None = None,
+        on_recovery: Callable[[ChainState], None] | None = None,
+        on_closed: Callable[[ChainState], None] | None = None,
+        on_lost: Callable[[], None] | None = None,
+    ) -> None:
+        """Add listeners. Those of one event are called in the order in which they were added.
+
+        Args:
+            on_record: Called after each record that changed the state, before all other listeners.
+            on_refused: Called after each record that was rejected.
+            on_commit: Called after each certified block.
+            on_recovery: Called after the log continued from a later round (CHAIN-21), before ``on_closed``.
+            on_closed: Called after each round that closed.
+            on_lost: Called when a published record was lost or rejected. Nodes must then derive their duties again.
+        """
+        if on_record is not None:
+            self._on_record.append(on_record)
+        if on_refused is not None:
+            self._on_refused.append(on_refused)
+        if on_commit is not None:
+            self._on_commit.append(on_commit)
+        if on_recovery is not None:
+            self._on_recovery.append(on_recovery)
+        if on_closed is not None:
+            self._on_closed.append(on_closed)
+        if on_lost is not None:
+            self._on_lost.append(on_lost)
 
     def _take(self, record: bytes) -> Step:
-        """Apply the next record."""
+        """Apply the next record, and call the listeners."""
         step = self._fold(self.state, record)
         self.state = step.after
         if step.broken is not None:
             self.rejected[step.broken.rule] += 1
-            _tell(self.on_refused, step)
+            _notify(self._on_refused, step)
             return step
-        _tell(self.on_record, step)
+
+        _notify(self._on_record, step)
         if step.committed is not None:
             self._refused.clear()
-            _tell(self.on_commit, self.state)
+            _notify(self._on_commit, self.state)
         if step.is_recovery:
             self._refused.clear()
-            _tell(self.on_recovery, self.state)
+            _notify(self._on_recovery, self.state)
         if step.closed is not None:
-            _tell(self.on_closed, self.state)
+            _notify(self._on_closed, self.state)
         return step
 
 
-def _tell(listeners: list[Callable[[T], None]], news: T) -> None:
+def _notify(listeners: list[Callable[[T], None]], event: T) -> None:
     for listener in listeners:
-        listener(news)
+        listener(event)
 
 
 class SharedLog(LogFollower):
     """A log that only this process writes. A record takes effect as soon as it is written.
 
-    If ``remembers`` is set, the log keeps the result of each record until ``forget`` is called. Nodes that read the log
-    later get this result from ``recall`` and need not compute it again. ``on_append`` is called with each new record
-    and its offset.
-
     Its validators receive each update at the same time. So none of them holds votes for which another one waits.
+
+    Args:
+        log: Stores the records. Those that it already has take effect with ``catch_up``.
+        state: The state before the log's first record.
+        remembers: Whether to keep the result of each record until ``forget`` is called. Nodes that read the log later
+            get this result from ``recall`` and need not compute it again.
+        on_append: Called with the offset and the bytes of each record, after the record was applied.
     """
 
     vote_delay_ms = None
 
-    def __init__(self, log: RecordLog, state: ChainState, *, remembers: bool = False) -> None:
+    def __init__(
+        self,
+        log: RecordLog,
+        state: ChainState,
+        *,
+        remembers: bool = False,
+        on_append: Callable[[int, bytes], None] = lambda _offset, _record: None,
+    ) -> None:
         super().__init__(state)
-        self.on_append: Callable[[int, bytes], None] = lambda _offset, _record: None
+        self._on_append = on_append
         self.size_bytes = 0
         self._log = log
         self._remembers = remembers
@@ -164,7 +210,7 @@ class SharedLog(LogFollower):
         for record in self._log.read(self.offset):
             self._take_next(record)
 
-    def go_back(self) -> None:
+    def rewind_to_last_block(self) -> None:
         """Apply the log up to its last block, to resume a run from there.
 
         The log already contains records of the open round. If the resumed run publishes equal records, they are not
@@ -202,7 +248,7 @@ class SharedLog(LogFollower):
             key = (id(before), id(record))
             self._steps[key] = step
             self._keys.append(key)
-        self.on_append(offset, record)
+        self._on_append(offset, record)
 
 
 RESEND_MS = 5_000
@@ -306,7 +352,7 @@ class LiveFollower(LogFollower):
                 self._lose()
 
     def _lose(self) -> None:
-        for listener in self.on_lost:
+        for listener in self._on_lost:
             listener()
 
     def _on_answer(self, subject: _Subject, sent: _Sent, future: Future[None]) -> None:

@@ -46,19 +46,29 @@ class Prunable(Protocol):
 class Retention:
     """Decides what a node can delete after each block. All methods run on the scheduler's loop.
 
-    If ``payloads`` is set, the payloads of updates that no validator needs any more are deleted from this store. If it
-    is None, all payloads are kept, so that models can be recomputed later. The steps of the newest ``kept_steps``
-    blocks stay, for ledgers that are behind; None keeps all. The model of ``best_height`` stays too. If trainers
-    read the same store, set ``serves_trainers``: their possible bases then stay under any scoring.
+    Args:
+        caches: Holds the models, steps and decoded updates.
+        payloads: The store from which the payloads of settled updates are deleted. None keeps all payloads, so that
+            models can be recomputed later.
+        initial_model: The digest of the chain's first model, which always stays.
+        kept_steps: The steps of this many newest blocks stay, for ledgers that are behind. None keeps all.
+        serves_trainers: Whether trainers read the same store. Their possible bases then stay under any scoring.
     """
 
     def __init__(
-        self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes, kept_steps: int | None = 0
+        self,
+        caches: Prunable,
+        payloads: PayloadStore | None,
+        initial_model: bytes,
+        kept_steps: int | None = 0,
+        *,
+        serves_trainers: bool = False,
     ) -> None:
-        self.best_height = 0
-        self.serves_trainers = False
-        self._held = held
+        self._caches = caches
         self._payloads = payloads
+        self._serves_trainers = serves_trainers
+
+        self._best_height = 0
         self._models = {0: initial_model}
         self._moments: dict[int, tuple[bytes, ...]] = {}
         self._steps: deque[bytes] = deque(maxlen=kept_steps)
@@ -73,6 +83,10 @@ class Retention:
     def limit_steps(self, kept_steps: int) -> None:
         """From now on, keep only the steps of the newest ``kept_steps`` blocks."""
         self._steps = deque(self._steps, maxlen=kept_steps)
+
+    def keep_best(self, height: int) -> None:
+        """Keep the model of this height as the best one, in place of the previous best."""
+        self._best_height = height
 
     def on_block(self, header: Header) -> None:
         """Register the model, the step and the optimiser's state of a new certified block."""
@@ -105,16 +119,16 @@ class Retention:
     def _drop_models(self, state: ChainState) -> None:
         height = state.height
         oldest = height
-        if self.serves_trainers:
+        if self._serves_trainers:
             oldest = find_oldest_open_base(state.params, state.core.trainers.values(), height)
         # The model before a base shows the last step.
-        kept = {at: model for at, model in self._models.items() if at >= oldest - 1 or at in (0, self.best_height)}
+        kept = {at: model for at, model in self._models.items() if at >= oldest - 1 or at in (0, self._best_height)}
         self._models = kept | state.core.base_models
         # A validator that is one block behind still asks for the moments of the block before the newest.
         self._moments = {at: moments for at, moments in self._moments.items() if at >= height - 1}
-        self._held.keep_models(frozenset(self._models.values()).union(self._steps, *self._moments.values()))
+        self._caches.keep_models(frozenset(self._models.values()).union(self._steps, *self._moments.values()))
 
     def _drop_updates(self, updates: set[bytes]) -> None:
-        self._held.drop_updates(updates)
+        self._caches.drop_updates(updates)
         if self._payloads is not None:
             self._payloads.drop(updates)

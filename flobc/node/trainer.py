@@ -31,7 +31,7 @@ from flobc.errors import DataError, LocalProtocolError
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector
 from flobc.learning.task_api.train_settings import decode_train_settings
-from flobc.node.batched_training import AddTraining, train_jointly
+from flobc.node.batched_training import AddTraining, train_batch
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine, encode_metric
 from flobc.node.local_update import TrainedUpdate, Training, load_nothing
@@ -188,31 +188,36 @@ class TrainerNode:
     def __init__(
         self,
         environment: Environment,
-        learning: TrainerContext,
-        member: TrainerSpec,
+        context: TrainerContext,
+        spec: TrainerSpec,
         publish: Callable[[Payload], None],
         *,
-        joint: AddTraining | None = None,
-        starting: Callable[[Train], AbstractContextManager[None]] = lambda _: contextlib.nullcontext(),
+        add_training: AddTraining | None = None,
+        trace_training: Callable[[Train], AbstractContextManager[None]] = lambda _: contextlib.nullcontext(),
+        on_trained: Callable[[], None] = lambda: None,
+        on_abandoned: Callable[[int], None] = lambda _: None,
+        on_clipped: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._environment = environment
-        self._learning = learning
-        self._member = member
+        self._context = context
+        self._spec = spec
         self._publish = publish
-        self._joint = joint
-        self._starting = starting
-        self._role = rules.TrainerRole(member.identity.public_key, member.join)
+        self._add_training = add_training
+        self._trace_training = trace_training
+        self._on_trained = on_trained
+        self._on_abandoned = on_abandoned
+        self._on_clipped = on_clipped
+
+        self._role = rules.TrainerRole(spec.identity.public_key, spec.join)
         self._masking: Identity | None = None
         if self._state.core.cohort is not None:
-            self._masking = derive_masking_key(member.identity, environment.entropy)
-            examples = member.maker.count_examples(len(member.shard))
+            self._masking = derive_masking_key(spec.identity, environment.entropy)
+            examples = spec.maker.count_examples(len(spec.shard))
             self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
-        self.on_clipped: Callable[[int], None] = lambda _: None
-        self.on_trained: Callable[[], None] = lambda: None
-        self.on_abandoned: Callable[[int], None] = lambda _: None
+
         self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
         self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
-        for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
+        for header in spec.signed:  # so that no other header with the same base and k is signed (ROUND-2)
             self._remember(header)
         self._current: Train | None = None  # the training that runs
         # ``step`` skips its work while these two stay the same.
@@ -220,11 +225,11 @@ class TrainerNode:
         self._last_inputs: tuple[object, ...] = ()
         self._diverged_base = -1
         self._local: tuple[int, Vector] | None = None  # the last trained model and its base, to train on from there
-        self._residuals = member.residuals if learning.engine.coding.codec.error_feedback else None
+        self._residuals = spec.residuals if context.engine.coding.codec.error_feedback else None
         self._load_residual: Callable[[], Vector | None] = load_nothing
         self._held: list[Payload] = []
         self._presence: Presence | None = None  # the last one that was sent
-        self._has_finished = member.has_finished
+        self._has_finished = spec.has_finished
 
     @property
     def _state(self) -> ChainState:
@@ -244,12 +249,12 @@ class TrainerNode:
     @property
     def has_spent_budget(self) -> bool:
         """Whether the trainer refuses its next update, because it would exceed the privacy budget (PRIV-17)."""
-        if self._learning.max_updates is None:  # a service asks for each of its trainers after every event
+        if self._context.max_updates is None:  # a service asks for each of its trainers after every event
             return False
         return any(isinstance(duty, Train) and self._exceeds_budget(duty) for duty in self._get_duties())
 
     def _exceeds_budget(self, duty: Train) -> bool:
-        maximum = self._learning.max_updates
+        maximum = self._context.max_updates
         return maximum is not None and duty.updates > maximum
 
     def _get_duties(self) -> tuple[Duty, ...]:
@@ -271,11 +276,11 @@ class TrainerNode:
             return False
         self._last_inputs = inputs
         duties = self._get_duties()
-        if all(self._member.maker.wants(duty) for duty in duties if isinstance(duty, Train)):
+        if all(self._spec.maker.wants(duty) for duty in duties if isinstance(duty, Train)):
             self._correct_status()
         for duty in duties:
             if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
-                record = encode_record(sign(duty.message, self._member.identity))
+                record = encode_record(sign(duty.message, self._spec.identity))
                 if self._environment.follower.publish(record):
                     return True
             if isinstance(duty, Train) and not self.has_finished and self._is_free(duty):
@@ -290,9 +295,9 @@ class TrainerNode:
         status = Status.BUDGET_SPENT if self.has_finished else status
         if entry is None or (last is not None and (last.height, last.status) == (state.height, status)):
             return
-        number = 1 + max(entry.presence_number, self._member.started_ms if last is None else last.number)
+        number = 1 + max(entry.presence_number, self._spec.started_ms if last is None else last.number)
         self._presence = Presence(state.chain, self._role.key, state.height, number, status)
-        self._environment.follower.publish(encode_record(sign(self._presence, self._member.identity)))
+        self._environment.follower.publish(encode_record(sign(self._presence, self._spec.identity)))
 
     def _correct_status(self) -> None:
         """Leave if the round would wait in vain, and return if the chain no longer expects this trainer."""
@@ -300,7 +305,7 @@ class TrainerNode:
         entry = state.core.trainers.get(self._role.key)
         if entry is None:
             return
-        maximum = self._learning.max_updates
+        maximum = self._context.max_updates
         has_published = self._role.signed[0] >= state.height
         if self.has_finished:
             if not entry.status.has_left:
@@ -321,59 +326,59 @@ class TrainerNode:
         A running training is abandoned if its base is too old, or if a block already contains an update of this trainer
         from that base. Several updates from one base count only if they are decided in the same round.
         """
-        if not self._member.maker.wants(duty) or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
+        if not self._spec.maker.wants(duty) or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
         current = self._current
         return current is None or not rules.is_of_use(self._role, self._state, current.base_height)
 
     def _start(self, duty: Train) -> None:
         if self._current is not None and self._current.k == 0:
-            self.on_abandoned(self._current.base_height)
+            self._on_abandoned(self._current.base_height)
         self._current = duty
         environment = self._environment
-        learning = self._learning
-        member = self._member
+        context = self._context
+        spec = self._spec
         start = None  # from the base; a further update of the same base continues the last training instead
         if duty.k > 0 and self._local is not None and self._local[0] == duty.base_height:
             start = self._local[1]
         if duty.k == 0:  # updates from one base are cumulative, so all of them start with the same residual
             self._choose_residual()
         state = self._state
-        seed = derive_seed(learning.seed, "train", member.index, duty.base_height, duty.k)
-        key = member.identity.public_key
-        noise_key = learning.noise_key or member.identity
-        states = learning.states
+        seed = derive_seed(context.seed, "train", spec.index, duty.base_height, duty.k)
+        key = spec.identity.public_key
+        noise_key = context.noise_key or spec.identity
+        states = context.states
         first_round = get_protection(state.params).first_training_round
         training = Training(
             duty.model,
             start,
-            member.shard,
+            spec.shard,
             _get_settings(state.configuration.training, duty.base_height, first_round),
             seed,
             encodes=True,
             load_residual=self._load_residual,
-            ahead=learning.ahead,
+            ahead=context.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
-            state=None if states is None else states.read(member.index, duty.base_height + 1, duty.k),
-            feedback=learning.feedback[: duty.base_height],
+            state=None if states is None else states.read(spec.index, duty.base_height + 1, duty.k),
+            feedback=context.feedback[: duty.base_height],
         )
-        training = member.maker.prepare(training)
+        training = spec.maker.prepare(training)
 
         def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:
             return self._sign(duty, state, training, base, trained)
 
         def done(result: LocalResult | None) -> None:
-            self._on_trained(duty, result or _NOTHING)
+            self._take_result(duty, result or _NOTHING)
 
-        with self._starting(duty):
-            if self._joint is not None:
-                self._joint(training, finish, done)
+        with self._trace_training(duty):
+            if self._add_training is not None:
+                self._add_training(training, finish, done)
                 return
             durations = environment.durations
             duration_ms = durations.draw(durations.train_ms, key.hex(), duty.base_height, duty.k)
-            engine = learning.engine
-            environment.clock.submit("train", lambda: train_jointly(engine, [training], [finish])[0], duration_ms, done)
+            engine = context.engine
+            environment.clock.submit("train", lambda: train_batch(engine, [training], [finish])[0], duration_ms, done)
 
     def _remember(self, header: UpdateHeader) -> None:
         self._role = rules.on_published(self._role, header)
@@ -395,12 +400,12 @@ class TrainerNode:
         residual = None
         with contextlib.suppress(DataError, OSError):
             residual = residuals.get(header.update_id)
-        if residual is not None and len(residual) == self._learning.engine.coding.layout.size:
+        if residual is not None and len(residual) == self._context.engine.coding.layout.size:
             return residual
         if header is self._chosen:  # otherwise this training was abandoned
             logger.warning(
                 "%s lacks the residual of its update from base %d, so that part of its training is lost.",
-                self._state.get_name(self._member.identity.public_key),
+                self._state.get_name(self._spec.identity.public_key),
                 header.base_height,
             )
         return None
@@ -418,25 +423,25 @@ class TrainerNode:
         self, duty: Train, state: ChainState, training: Training, base: Vector, trained: TrainedUpdate
     ) -> LocalResult:
         """Build and sign the payload. This runs on a worker thread and therefore reads only immutable data."""
-        member = self._member
-        learning = self._learning
-        made = member.maker.make(duty, training, base, trained)
+        spec = self._spec
+        context = self._context
+        made = spec.maker.make(duty, training, base, trained)
         if made is None:
             return _NOTHING
         masked = self._mask(made, state)
         if masked is not None:
             made = EncodedUpdate(masked.chunks, 0, None)
         chunks: Sequence[bytes] = made.chunks
-        if not learning.engine.coding.is_open:
-            context = build_context(state.chain, member.identity.public_key, duty.base_height, duty.k)
-            chunks = encrypt_chunks(chunks, member.identity, context, get_recipients(state, duty.base_height))
+        if not context.engine.coding.is_open:
+            update_context = build_context(state.chain, spec.identity.public_key, duty.base_height, duty.k)
+            chunks = encrypt_chunks(chunks, spec.identity, update_context, get_recipients(state, duty.base_height))
         digests = made.digests or tuple(for_each(chunks, chunk_digest))
         header = UpdateHeader(
             chain=state.chain,
-            trainer=member.identity.public_key,
+            trainer=spec.identity.public_key,
             base_height=duty.base_height,
             k=duty.k,
-            num_examples=member.maker.count_examples(trained.examples or len(member.shard)),
+            num_examples=spec.maker.count_examples(trained.examples or len(spec.shard)),
             codec=state.params.codec,
             norm=made.norm,
             payload_root=merkle_root(digests),
@@ -446,49 +451,49 @@ class TrainerNode:
             masking=None if masked is None else masked.fields,
             loss=_encode_loss(trained.loss) if state.genesis.params.publish_loss else None,
         )
-        payload = Payload(sign(header, member.identity), chunks, digests)
+        payload = Payload(sign(header, spec.identity), chunks, digests)
         self._store_residual(payload.header, made.residual)
         mark("signed", duty.base_height + 1)
-        if learning.on_signed is not None:
-            payload = learning.on_signed(payload, made)
+        if context.on_signed is not None:
+            payload = context.on_signed(payload, made)
         vector = trained.vector if training.continues else None
         clipped = 0 if masked is None else masked.clipped
-        return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state, clipped)
+        return LocalResult(payload, None if vector is None else context.hold(vector), trained.state, clipped)
 
     def _mask(self, made: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
         """Mask an update from the head of ``state``, if the chain has secure aggregation. A worker thread runs this."""
-        coding = self._learning.engine.coding.masked
+        coding = self._context.engine.coding.masked
         if coding is None:
             return None
         if self._masking is None or state.core.cohort is None:
             raise LocalProtocolError("MASK-5", "a masking key and a cohort", "a trainer that lacks one")
-        party = Party(self._member.identity.public_key, self._masking, state.head_digest, state.core.cohort)
+        party = Party(self._spec.identity.public_key, self._masking, state.head_digest, state.core.cohort)
         return mask_update(coding, decode_floats(memoryview(made.chunks[0])), party, state.quorum)
 
-    def _on_trained(self, duty: Train, result: LocalResult) -> None:
+    def _take_result(self, duty: Train, result: LocalResult) -> None:
         if duty is not self._current:
             return
         self._current = None
-        self.on_trained()
+        self._on_trained()
         if result.payload is None:
-            task = self._learning.engine.task
-            self._has_finished = has_capability(task, ProcessTask) and task.has_finished(self._member.shard)
+            task = self._context.engine.task
+            self._has_finished = has_capability(task, ProcessTask) and task.has_finished(self._spec.shard)
             if not self._has_finished:
                 self._diverged_base = duty.base_height
             self._correct_status()  # now, because ``step`` sees the same inputs as before the training
             return
-        if self._learning.states is not None:
-            self._learning.states.write(self._member.index, duty.base_height + 1, duty.k, result.state)
+        if self._context.states is not None:
+            self._context.states.write(self._spec.index, duty.base_height + 1, duty.k, result.state)
         self._local = None if result.vector is None else (duty.base_height, result.vector)
         self._remember(result.payload.header)
         if result.clipped:
-            self.on_clipped(result.clipped)
+            self._on_clipped(result.clipped)
             logger.warning(
                 "Secure aggregation clipped %d of the %d values in %s's update for round %d; its ranges follow "
                 "the updates from the next step on.",
                 result.clipped,
                 self._state.genesis.model.size,
-                self._state.get_name(self._member.identity.public_key),
+                self._state.get_name(self._spec.identity.public_key),
                 duty.base_height + 1,
             )
         self._held.append(result.payload)
@@ -496,6 +501,6 @@ class TrainerNode:
 
     def _publish_held(self) -> None:
         for payload in [*self._held]:
-            if self._member.maker.releases(payload.header, self._state):
+            if self._spec.maker.releases(payload.header, self._state):
                 self._held.remove(payload)
                 self._publish(payload)

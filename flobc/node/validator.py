@@ -117,10 +117,12 @@ class ValidatorNode:
         self._pending = 0
         self._full_list_ms = 0
         if isinstance(self._follower, LogFollower):
-            self._follower.on_commit.append(lambda _: self.on_commit())
-            self._follower.on_refused.append(lambda step: self.on_refused(step.record))
-            self._follower.on_recovery.append(lambda _: self._on_recovery())
-            self._follower.on_lost.append(self.wake)
+            self._follower.subscribe(
+                on_commit=lambda _: self.on_commit(),
+                on_refused=lambda step: self.on_refused(step.record),
+                on_recovery=lambda _: self._on_recovery(),
+                on_lost=self.wake,
+            )
 
     @property
     def held_updates(self) -> int:

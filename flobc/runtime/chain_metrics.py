@@ -308,6 +308,29 @@ class StopHeight:
             self._meter.set("flobc_finished", int(self._is_reached or is_over(state)))
 
 
+class CurrentNotices:
+    """The notices about trainers that hold now. The loop replaces them after each block; any thread may read them."""
+
+    def __init__(self) -> None:
+        self._annotations = NO_ANNOTATIONS
+        self._by_trainer: dict[bytes, list[Notice]] = {}
+
+    def replace(self, notices: Iterable[Notice], annotations: Annotations) -> None:
+        """Replace all notices. ``annotations`` gives the names that their messages use."""
+        by_trainer: dict[bytes, list[Notice]] = {}
+        for notice in notices:
+            for key in notice.parties:
+                by_trainer.setdefault(key, []).append(notice)
+
+        self._annotations = annotations
+        self._by_trainer = by_trainer
+
+    def get(self, trainer: bytes) -> list[TrainerNotice]:
+        """Return the notices about one trainer's updates."""
+        notices = self._by_trainer.get(trainer, ())
+        return [TrainerNotice(trainer, item.kind, item.cause, item.describe(self._annotations)) for item in notices]
+
+
 class ChainMetrics:
     """Turns each step of the chain into metrics. Its methods run on the loop.
 
@@ -317,7 +340,14 @@ class ChainMetrics:
     because its age is unknown.
     """
 
-    def __init__(self, meter: Meter, state: ChainState, annotations: Annotations = NO_ANNOTATIONS) -> None:
+    def __init__(
+        self,
+        meter: Meter,
+        state: ChainState,
+        annotations: Annotations = NO_ANNOTATIONS,
+        notices: CurrentNotices | None = None,
+    ) -> None:
+        self.notices = notices or CurrentNotices()
         self._meter = meter
         self._annotations = annotations
         self._later_names: int | None = None
@@ -327,7 +357,6 @@ class ChainMetrics:
         self._watch = NoticeWatch(state.params, sites=annotations.sites)
         self._told: set[Kind] = set()
         self._convergence_told_at: int | None = None
-        self._by_trainer: dict[bytes, list[Notice]] = {}
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._passed_s: float | None = None
         self._last_s: float | None = None
@@ -337,10 +366,9 @@ class ChainMetrics:
         note_height(meter, state.height)
         self._begin_counters()
 
-    def get_notices(self, trainer: bytes) -> list[TrainerNotice]:
-        """Return the notices about a trainer's updates that hold now. Any thread may call this."""
-        notices = self._by_trainer.get(trainer, ())
-        return [TrainerNotice(trainer, item.kind, item.cause, item.describe(self._annotations)) for item in notices]
+    def start_counting(self) -> None:
+        """Let all further records change the counters too. Call this when the service has caught up with the log."""
+        self.live = True
 
     def _describe(self, state: ChainState) -> None:
         """Describe the configuration and name its validators, if they or the number of trainers have changed."""
@@ -470,11 +498,7 @@ class ChainMetrics:
             self._meter.set("flobc_trainers_absent", sum(notice.cause == cause for notice in absent), cause=cause)
         notices = self._watch.list_notices()
         count_notices(self._meter, notices + absent)
-        by_trainer: dict[bytes, list[Notice]] = {}
-        for notice in notices:
-            for key in notice.parties:
-                by_trainer.setdefault(key, []).append(notice)
-        self._by_trainer = by_trainer
+        self.notices.replace(notices, self._annotations)
         if not self.live:
             return
         general = {notice.kind: notice for notice in notices if not notice.parties}

@@ -110,11 +110,11 @@ def test_a_server_that_hangs_is_given_up_in_time(server: LocalServer, client: Re
     assert store.height == 0
     assert server.pid is not None
     with frozen(server.pid):
-        hasty = RedisClient(
+        impatient = RedisClient(
             replace(RedisSettings.from_url(server.address, "chain"), connect_timeout_s=0.2, timeout_s=0.2)
         )
-        with closing(hasty), pytest.raises(TransientError, match=server.address):
-            finish(lambda: RedisBlocks(hasty, GENESIS_HEAD).append(build_chain(1)[0]))
+        with closing(impatient), pytest.raises(TransientError, match=server.address):
+            finish(lambda: RedisBlocks(impatient, GENESIS_HEAD).append(build_chain(1)[0]))
     assert store.append(build_chain(1)[0])
 
 

@@ -27,7 +27,7 @@ def replay(reader: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
     payload_reader = PayloadReader(genesis, reader.keys, reader.secrets)
     engine = LearningEngine(get_task(genesis.task), genesis, models, payloads.get, reader=payload_reader)
     follower = SharedLog(log, state)
-    follower.on_commit.append(lambda state: blocks.append(state.head))
+    follower.subscribe(on_commit=lambda state: blocks.append(state.head))
     made = {0: state.head.header}
     for record in reader.records():
         log.append(record)

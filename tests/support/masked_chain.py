@@ -61,6 +61,7 @@ class Process(Follower):
         self.state = chain.state
         self.identity = identity
         self.sent: list[Record] = []
+        self.clipped: list[int] = []
         self.environment = Environment(self, self, Durations(0))
         self.masking = derive_masking_key(identity, self.environment.entropy)
         self.node: Any = None
@@ -124,8 +125,14 @@ class MaskedChain(Chain):
             self.payloads[payload.header.update_id] = payload
             process.sent.append(payload.header)
 
-        member = TrainerSpec(index, process.identity, range(100 * (index + 1)))
-        process.node = TrainerNode(process.environment, TrainerContext(self._engine, 0), member, publish, joint=train)
+        process.node = TrainerNode(
+            process.environment,
+            TrainerContext(self._engine, 0),
+            TrainerSpec(index, process.identity, range(100 * (index + 1))),
+            publish,
+            add_training=train,
+            on_clipped=process.clipped.append,
+        )
         return process
 
     def _start_validator(self, index: int) -> Process:

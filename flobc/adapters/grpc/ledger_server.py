@@ -72,6 +72,7 @@ class LedgerServicer:
         *,
         get_best: GetBest,
         study: bytes | None,
+        get_notices: GetNotices,
     ) -> None:
         self._genesis = genesis
         self._genesis_header = build_initial_state(genesis).head.header
@@ -79,7 +80,7 @@ class LedgerServicer:
         self._states = states
         self._trees = SharedReads(self._read_tree)
         self._kept_trees: deque[StateTree] = deque(maxlen=KEPT_TREES)
-        self.get_notices: GetNotices = lambda _: ()
+        self._get_notices = get_notices
         self._models = SharedReads(models.get)
         self._steps = SharedSteps(steps)
         self._older_models = asyncio.Semaphore(MAX_OLDER_MODELS)
@@ -201,7 +202,7 @@ class LedgerServicer:
         """Answer with the notices about some trainers."""
         trainers = dict.fromkeys(require_digest("trainer's key", key) for key in request.trainers)
         return ledger_pb2.ListNoticesResponse(
-            notices=[item._asdict() for key in trainers for item in self.get_notices(key)]
+            notices=[item._asdict() for key in trainers for item in self._get_notices(key)]
         )
 
     @answering
@@ -269,12 +270,13 @@ class LedgerServer(ServiceServer):
         steps: Readable[bytes] | None = None,
         get_best: GetBest = lambda: None,
         study: bytes | None = None,
+        get_notices: GetNotices = lambda _: (),
     ) -> None:
         super().__init__(LEDGER.full_name, tls, meter, tracer)
         self._get_checkpoint = get_checkpoint
         self._get_best = get_best
         self._study = study
-        self.get_notices: GetNotices = lambda _: ()
+        self._get_notices = get_notices
         self._parts = (genesis, blocks, states, models, steps)
         self._certified = CertifiedBlocks(blocks)
 
@@ -289,13 +291,14 @@ class LedgerServer(ServiceServer):
     def _add_to(self, server: grpc.aio.Server) -> None:
         self._certified = CertifiedBlocks(self._parts[1])
         servicer = LedgerServicer(
-            *self._parts, self._certified, self._get_checkpoint, get_best=self._get_best, study=self._study
+            *self._parts,
+            self._certified,
+            self._get_checkpoint,
+            get_best=self._get_best,
+            study=self._study,
+            get_notices=self._get_notices,
         )
-        servicer.get_notices = self._find_notices
         add_service(LEDGER, servicer, server)
-
-    def _find_notices(self, trainer: bytes) -> Sequence[TrainerNotice]:
-        return self.get_notices(trainer)  # it is set after the server has started
 
     def _before_stop(self) -> None:
         self._certified.stop()

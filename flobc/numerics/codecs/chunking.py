@@ -226,18 +226,18 @@ KEPT_BYTES = 1 << 24
 class EncodedSource(UpdateSource):
     """Encoded updates. Of large ones, only the chunks that are being aggregated are decoded.
 
-    Without ``keeps``, small ones are not kept either. Reading **raises** PayloadFault if a chunk is invalid.
+    Without ``caches``, small ones are not kept either. Reading **raises** PayloadFault if a chunk is invalid.
     """
 
     def __init__(
-        self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec, chunk_size: int, *, keeps: bool = True
+        self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec, chunk_size: int, *, caches: bool = True
     ) -> None:
         self._updates = updates
         self._decoder = _Decoder(layout, codec)
         self.parts = chunk_bounds(layout.size, chunk_size)
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}
-        self._keeps = keeps and 4 * layout.size * len(updates) <= KEPT_BYTES
+        self._caches = caches and 4 * layout.size * len(updates) <= KEPT_BYTES
         for chunks in updates:
             _require_count(chunks, self.parts)
 
@@ -246,7 +246,7 @@ class EncodedSource(UpdateSource):
 
     def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
         """Return one part of the updates at ``positions``."""
-        decoded = self._decoded if self._keeps else {}
+        decoded = self._decoded if self._caches else {}
         missing = [position for position in positions if (position, index) not in decoded]
         if missing:
             start, stop = self.parts[index]

@@ -43,23 +43,21 @@ _GARBAGE = 100
 """The deviation of the noise that replaces invalid numbers in a masked update. It fills any usual range."""
 
 
-def build_attacker(
-    member: TrainerSpec, learning: TrainerContext, attack: Attack, know: Know | None = None
-) -> TrainerSpec:
+def build_attacker(spec: TrainerSpec, context: TrainerContext, attack: Attack, know: Know | None = None) -> TrainerSpec:
     """Return a trainer that makes this attack. An ``OmniscientAttack`` requires ``know``. **Raises** UsageError."""
-    rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
+    rng = np.random.Generator(np.random.PCG64(derive_seed(context.seed, "attack", spec.index)))
     with _naming(attack):
-        shard = attack.poison_examples(member.shard, rng)
+        shard = attack.poison_examples(spec.shard, rng)
         if not isinstance(shard, Examples):
             raise TypeError(f"poison_examples must return Examples, not {type(shard).__name__}")
-    return replace(member, shard=shard, maker=_AttackingMaker(attack, member.index, learning, know))
+    return replace(spec, shard=shard, maker=_AttackingMaker(attack, spec.index, context, know))
 
 
 @dataclass(frozen=True)
 class _AttackingMaker(UpdateMaker):
     attack: Attack
     index: int
-    learning: TrainerContext
+    context: TrainerContext
     know: Know | None
 
     def wants(self, duty: Train) -> bool:
@@ -72,7 +70,7 @@ class _AttackingMaker(UpdateMaker):
         if trained.vector is None:
             return None
         delta = self._change(duty, training, base, trained.vector - base)
-        coding = self.learning.engine.coding
+        coding = self.context.engine.coding
         candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
         try:
             return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
@@ -93,7 +91,7 @@ class _AttackingMaker(UpdateMaker):
             "round": duty.base_height + 1,
             "model": view_read_only(base),
             "examples": training.shard,
-            "train": build_train(self.learning.engine.task, training.shard, training.settings, training.seed),
+            "train": build_train(self.context.engine.task, training.shard, training.settings, training.seed),
             "delta": delta,
             "rng": rng,
             "index": self.index,
@@ -106,7 +104,7 @@ class _AttackingMaker(UpdateMaker):
         with np.errstate(over="ignore", invalid="ignore"):
             changed = np.ascontiguousarray(changed, np.float32)
             # Accomplices often send the same vector. Shipped attacks take care of that, and so does encryption.
-            is_exposed = self.learning.engine.coding.is_open and type(self.attack) not in ATTACKS.values()
+            is_exposed = self.context.engine.coding.is_open and type(self.attack) not in ATTACKS.values()
             return disguise(changed, rng) if is_exposed and changed is not delta else changed
 
     def count_examples(self, examples: int) -> int:

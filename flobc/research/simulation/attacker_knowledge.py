@@ -91,13 +91,13 @@ class Adversary:
         self._timer: object = None
         self._ending: object = None
 
-    def wrap(self, member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
-        """Return the trainer that runs in place of ``member``."""
-        if member.index in self.attacks:
-            return build_attacker(member, learning, self.attacks[member.index], partial(self._know, member.index))
+    def wrap(self, spec: TrainerSpec, context: TrainerContext) -> TrainerSpec:
+        """Return the trainer that runs in place of ``spec``."""
+        if spec.index in self.attacks:
+            return build_attacker(spec, context, self.attacks[spec.index], partial(self._know, spec.index))
         if self.omniscient and self.engine.coding.masked is not None:
-            return replace(member, maker=_WatchedMaker(member.identity.public_key, self._unmasked))
-        return member
+            return replace(spec, maker=_WatchedMaker(spec.identity.public_key, self._unmasked))
+        return spec
 
     def see(self, payload: Payload, state: ChainState) -> None:
         """Register an update that is about to reach the validators."""

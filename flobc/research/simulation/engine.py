@@ -140,11 +140,10 @@ class SimulationEngine:
             decoded_bytes=DECODED_BYTES if settings.validators > 1 else 0,
         )
         self._retention = Retention(
-            self._engine, None if stores.keeps_payloads else stores.payloads, genesis.initial_model
+            self._engine, None if stores.keep_payloads else stores.payloads, genesis.initial_model, serves_trainers=True
         )
-        self._retention.serves_trainers = True
-        self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
-        self.log.on_commit.append(self._record_block)
+        self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags, on_append=self._on_append)
+        self.log.subscribe(on_commit=self._record_block)
         self.collector = ResultCollector(prepared, self.behaviour.attack_names, deps.observer, self.clock)
         self._states = TrainerStates(prepared.task, stores.state_directory, settings.trainers)
         self.adversary = self._build_adversary()
@@ -184,7 +183,7 @@ class SimulationEngine:
                     "continue, give them with a higher --patience.",
                     self.state.height,
                 )
-        self.log.on_commit.append(self._on_commit)
+        self.log.subscribe(on_commit=self._on_commit)
         self.collector.on_start(self.state, rounds, self.log.size_bytes)
         if self.state.height < self._rounds:
             for sentence in describe_steering(self.state, self._deps.prepared.settings.training, rounds):
@@ -205,6 +204,9 @@ class SimulationEngine:
         self._executor.shutdown(wait=True, cancel_futures=True)
         self._states.close()
 
+    def _on_append(self, offset: int, record: bytes) -> None:
+        """Pass a new record to the nodes. Here they all read the shared log's state, so there is nothing to do."""
+
     def _build_adversary(self) -> Adversary:
         deps = self._deps
         attacks = {
@@ -222,7 +224,7 @@ class SimulationEngine:
         seed = self._settings.seed
         stores = self._deps.stores
         return Trainers(
-            learning=TrainerContext(
+            context=TrainerContext(
                 self._engine,
                 seed,
                 on_signed=self._keep_own,
@@ -270,7 +272,7 @@ class SimulationEngine:
         sync = self.state.params.sync
         repeats = self._is_virtual and sync.scheme == "bsp" and not is_base_allowed(sync, 0, 1)
         if repeats:
-            self.log.go_back()
+            self.log.rewind_to_last_block()
         else:
             self.log.catch_up()
             if self._is_virtual and 0 < self.state.height < self._rounds:
@@ -458,7 +460,7 @@ class SimulationEngine:
     def _record_block(self, state: ChainState) -> None:
         self.best = choose_best(self.best, self._parent, state.head.certified_header, self._monitored)
         self._parent = state.head.certified_header
-        self._retention.best_height = 0 if self.best is None else self.best.height
+        self._retention.keep_best(0 if self.best is None else self.best.height)
         self._retention.on_block(state.head.header)
         self._deps.stores.blocks.append(state.head)
 

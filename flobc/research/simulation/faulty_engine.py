@@ -80,7 +80,6 @@ class FaultyEngine(SimulationEngine):
         self._accomplices = choose_accomplices(
             behaviour.validator_attacks, settings, deps.prepared, behaviour.attacks, self.clock, lambda: self.log.state
         )
-        self.log.on_append = self._on_append
         self._steps = build_step_coding(deps.prepared.genesis)
         self._heights: dict[int, int] = {}  # of the model that each trainer has
 

@@ -220,7 +220,7 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
     stopped = ""
     with (
         closing_task(task),
-        open_stores(root, settings, prepared, request.text, sites, keeps_updates=not request.is_trial) as stores,
+        open_stores(root, settings, prepared, request.text, sites, keep_updates=not request.is_trial) as stores,
         tracking(trackers, prepared) as tracked,
         open_processes(settings, task, processes, is_named=request.is_named) as computing,
     ):
@@ -424,7 +424,7 @@ def open_stores(
     scenario: str | None = None,
     sites: Sequence[SiteNodes] = (),
     *,
-    keeps_updates: bool = True,
+    keep_updates: bool = True,
 ) -> Iterator[Stores]:
     """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
 
@@ -436,9 +436,11 @@ def open_stores(
     is_secret = scenario is None and (prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
     if root is None:
         updates_bytes = 4 * prepared.genesis.model.size * settings.trainers * settings.rounds
-        keeps = keeps_updates and updates_bytes <= KEPT_BYTES
+        keep_payloads = keep_updates and updates_bytes <= KEPT_BYTES
         noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
-        stores = dataclasses.replace(build_memory_stores(prepared.genesis, keeps_payloads=keeps), noise_key=noise_key)
+        stores = dataclasses.replace(
+            build_memory_stores(prepared.genesis, keep_payloads=keep_payloads), noise_key=noise_key
+        )
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
     settings = fit_training(settings, prepared.task)  # so that a resumed run shows and compares the rate in force

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from flobc.learning.task_api.calls import prefers_many
 from flobc.learning.task_api.task import Examples, TrainSettings, Vector
-from flobc.node.batched_training import Finish, train_jointly
+from flobc.node.batched_training import Finish, train_batch
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -138,7 +138,7 @@ class TrainingPool:
 
         self._clock.submit(
             "train",
-            lambda: train_jointly(self._engine, trainings, finishes),
+            lambda: train_batch(self._engine, trainings, finishes),
             first_ms - self._clock.now_ms,
             hand_out,
         )
@@ -158,7 +158,7 @@ class Trainers:
     ``announce`` an announcement. ``build_join`` returns the request to join, or None if the trainer is in the genesis.
     """
 
-    learning: TrainerContext
+    context: TrainerContext
     identities: Sequence[Identity]
     shards: Sequence[Examples]
     adversary: Adversary
@@ -249,15 +249,19 @@ class _Awake(Follower):
         self._index = index
         identity = trainers.identities[index]
         shard = trainers.shards[index]
-        member = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.open_residuals(index))
+        spec = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.open_residuals(index))
         # A trainer that crashed has a new masking key, but a resumed run must repeat its round with the old one.
         environment = Environment(self, self.clock, trainers.speeds.durations, trainers.starts[index].to_bytes(8))
         trainers.starts[index] += 1
         send = functools.partial(trainers.send, index)
         self.node = TrainerNode(
-            environment, trainers.learning, trainers.adversary.wrap(member, trainers.learning), send, joint=self.train
+            environment,
+            trainers.context,
+            trainers.adversary.wrap(spec, trainers.context),
+            send,
+            add_training=self.train,
+            on_abandoned=functools.partial(trainers.on_abandoned, index),
         )
-        self.node.on_abandoned = functools.partial(trainers.on_abandoned, index)
 
     def publish(self, record: bytes) -> bool:
         """Send a Join or an announcement. Return False, because this does not change the trainer's state yet."""

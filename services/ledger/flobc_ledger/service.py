@@ -33,7 +33,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, announce_chain, count_fetched
+from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, CurrentNotices, announce_chain, count_fetched
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.log_start_position import Start
@@ -65,7 +65,8 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
 
     peers = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
     models = ModelHistory(genesis, stores, peers, on_fetch=count_fetched(loop.metrics))
-    server = _build_server(chain, stores, models, settings, loop)
+    notices = CurrentNotices()
+    server = _build_server(chain, stores, models, notices, settings, loop)
     server.set_serving(False)
     log = None
     try:
@@ -91,9 +92,10 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             recorder.skip_to = history.skip_to
             recorder.make_room = history.make_room
             loop.on_stop.append(peers.close)
-            service = LedgerService(log, recorder, loop, history, checkpoint[0], annotations=chain.annotations)
+            service = LedgerService(
+                log, recorder, loop, history, checkpoint[0], annotations=chain.annotations, notices=notices
+            )
             service.on_step_locked = models.prefetch_step
-            server.get_notices = service.get_notices
             _serve(service, server, loop)
     finally:
         server.stop(1.0)
@@ -117,7 +119,12 @@ def _serve(service: LedgerService, server: LedgerServer, loop: EventLoop) -> Non
 
 
 def _build_server(
-    chain: ServiceChain, stores: LedgerStores, models: ModelHistory, settings: LedgerSettings, loop: EventLoop
+    chain: ServiceChain,
+    stores: LedgerStores,
+    models: ModelHistory,
+    notices: CurrentNotices,
+    settings: LedgerSettings,
+    loop: EventLoop,
 ) -> LedgerServer:
     return LedgerServer(
         chain.genesis,
@@ -131,6 +138,7 @@ def _build_server(
         steps=stores.steps,
         get_best=stores.index.get_best,
         study=chain.proof,
+        get_notices=notices.get,
     )
 
 
@@ -157,6 +165,7 @@ class LedgerService:
         start: Start,
         *,
         annotations: Annotations = NO_ANNOTATIONS,
+        notices: CurrentNotices | None = None,
     ) -> None:
         self._recorder = recorder
         self._recorder.on_behind = self._start_again
@@ -169,22 +178,21 @@ class LedgerService:
         self._log_id = log.topic_id
         self._is_proved = False
         self._checkpoints = CheckpointKeeper(self._log_id)
-        self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
+        self._follower.subscribe(on_record=lambda step: self._checkpoints.take(step, self._follower.offset))
         self.on_step_locked: Callable[[bytes], None] = lambda _: None
-        self._follower.on_record.append(self._on_record)
-        self._follower.on_closed.append(self._on_closed)
-        self._follower.on_commit.append(self._on_commit)
-        self._follower.on_recovery.append(self._on_recovery)
+        self._follower.subscribe(on_record=self._on_record)
+        self._follower.subscribe(on_closed=self._on_closed)
+        self._follower.subscribe(on_commit=self._on_commit)
+        self._follower.subscribe(on_recovery=self._on_recovery)
         self._before_recovery: Header | None = None
         self._log = TopicReader(
             log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self._follower.state)
         )
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
-        self._progress = ChainMetrics(loop.metrics, self._start.state, annotations)
-        self.get_notices = self._progress.get_notices
+        self._progress = ChainMetrics(loop.metrics, self._start.state, annotations, notices)
         self._traces = LedgerTraces(loop.tracer)
-        self._follower.on_record.append(self._progress.on_record)
-        self._follower.on_refused.append(self._progress.on_refused)
+        self._follower.subscribe(on_record=self._progress.on_record)
+        self._follower.subscribe(on_refused=self._progress.on_refused)
         self._closed_state = encode(self._start.state.core)
         self._on_caught_up: Callable[[], None] | None = None
 
@@ -232,7 +240,7 @@ class LedgerService:
             if self._start.given is not None:  # readers need it at once
                 self._submit_checkpoint(self._start.given)
         if self._on_caught_up is not None and self._follower.caught_up:
-            self._progress.live = True
+            self._progress.start_counting()
             self._on_caught_up()
             self._on_caught_up = None
 

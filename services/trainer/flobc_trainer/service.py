@@ -54,7 +54,7 @@ from flobc.runtime.health_issues import FILE_NAME, HealthIssues
 from flobc.runtime.participation_monitor import Participation, ShareReview
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
-from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
+from flobc_trainer.task_setup import KEPT_MODELS, build_batching, build_engine, build_trainer_context, load_task
 from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, list_used, open_storage, recall_headers
 
 THREAD_STOP_S = 1.0
@@ -112,7 +112,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         if not recall_headers(list_used(settings, keeps), follower.state.chain, updates, loop):
             return
         engine = build_engine(task, genesis, models)
-        host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
+        host = TrainerHost(updates, follower, loop, build_batching(engine, shards, loop))
         host.stop_height = StopHeight(loop.metrics, chain.limit_rounds(settings.rounds))
         host.chain = chain
         host.min_interval_ms = settings.min_interval_ms
@@ -124,7 +124,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
         host.review = ShareReview(names, ledger.list_notices, loop.scheduler, loop.metrics)
         models.on_fetch = host.on_fetch
-        learning = build_learning(engine, settings)
+        learning = build_trainer_context(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
             TrainerService(host, keep).start_node(
                 learning, wrap(TrainerSpec(index, identity, shard, join=join), learning)
@@ -396,12 +396,12 @@ class TrainerService:
             learning,
             replace(member, signed=signed, residuals=self._keep.residuals, started_ms=time.time_ns() // 1_000_000),
             self.publish,
-            joint=None if host.joint is None else host.joint.add,
-            starting=self.trace_training,
+            add_training=None if host.joint is None else host.joint.add,
+            trace_training=self.trace_training,
+            on_trained=partial(host.trained.append, self),
+            on_abandoned=partial(self._count_late, "abandoned"),
+            on_clipped=lambda count: self._loop.metrics.add("flobc_clipped_values_total", count),
         )
-        self._node.on_clipped = lambda count: self._loop.metrics.add("flobc_clipped_values_total", count)
-        self._node.on_abandoned = partial(self._count_late, "abandoned")
-        self._node.on_trained = partial(host.trained.append, self)
         self._participation = Participation(
             self._follower.state.get_name(self.key) if member.join is None else member.join.name,
             self.key,

@@ -97,7 +97,7 @@ def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEn
     return LearningEngine(task, genesis, models, lambda _: None, cache_bytes=4 * KEPT_MODELS * 4 * genesis.model.size)
 
 
-def build_learning(engine: LearningEngine, settings: TrainerSettings) -> TrainerContext:
+def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> TrainerContext:
     """Return what the trainers of this process share. Their own privacy budget replaces the chain's (PRIV-17).
 
     **Raises** UsageError if there is a budget, but the chain has no noise to keep it.
@@ -118,7 +118,7 @@ def build_learning(engine: LearningEngine, settings: TrainerSettings) -> Trainer
     )
 
 
-def build_joint(engine: LearningEngine, shards: Sequence[Examples], loop: EventLoop) -> BatchedTraining | None:
+def build_batching(engine: LearningEngine, shards: Sequence[Examples], loop: EventLoop) -> BatchedTraining | None:
     """Return an object that trains all trainers' models together, or None if separate training is faster."""
     if len(shards) == 1 or not prefers_many(engine.task, shards[0]):
         return None

@@ -23,7 +23,7 @@ class BestModelKeeper:
         with suppress(FileNotFoundError, RemoteProtocolError):  # then the other validators have it
             self._best = decode(BestModel, path.read_bytes())
             retention.on_block(self._best.block.header)
-            retention.best_height = self._best.height
+            retention.keep_best(self._best.height)
 
     def on_block(self, parent: CertifiedHeader, child: CertifiedHeader) -> None:
         """Compare the model that a new block has measured. **Raises** OSError."""
@@ -31,4 +31,4 @@ class BestModelKeeper:
         if best is not None and best is not self._best:
             write_atomically(self._path, [encode(best)], flush=False)
             self._best = best
-            self._retention.best_height = best.height
+            self._retention.keep_best(best.height)

@@ -18,6 +18,7 @@ from flobc.node.chain_followers import Appender, LiveFollower
 from flobc.ports.stores import SealStore
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.log_recovery import MAX_PIECES, PIECE_BYTES, LockedRound, is_behind, split_round
+from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Record, Seal, encode_record, sign
@@ -50,7 +51,10 @@ class LogRecovery:
         self._stored_header = None if self._to_restore is None else compute_header_digest(self._to_restore.header)
         self._keeper = LockKeeper(follower.state)
         self._is_writing = False
-        follower.on_record.append(self._keeper.take)
+
+    def on_record(self, step: Step) -> None:
+        """Collect the parts of the round that is being locked. Call this for each record that changes the state."""
+        self._keeper.take(step)
 
     def save(self, seal: Seal) -> None:
         """Store the locked round, and then its seal. **Raises** OSError, LocalProtocolError."""

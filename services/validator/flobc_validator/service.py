@@ -363,7 +363,7 @@ class ValidatorService:
         self._is_member = True
         self._updates_topic = parts.topics.updates
         self._payloads = parts.payloads
-        self._keeps_payloads = parts.keep_payloads
+        self._keep_payloads = parts.keep_payloads
         self._snapshots = parts.snapshots
         self._from = parts.start
         self._updates_id = parts.topics.updates.topic_id
@@ -381,15 +381,16 @@ class ValidatorService:
         self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
         self._follower.vote_delay_ms = compute_vote_delay_ms(self._from.state.params.sync.round_timeout_ms)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
-        self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
+        self._follower.subscribe(on_record=lambda step: self._checkpoints.take(step, self._follower.offset))
         environment = Environment(self._follower, loop.scheduler, Durations(0))
         self._recovery = LogRecovery(parts.round_path, parts.seals, parts.identity, self._follower, self._outbox, loop)
+        self._follower.subscribe(on_record=self._recovery.on_record)
         self._node = ValidatorNode(environment, parts.identity, scorer, self._recovery, parts.reading)
-        self._follower.on_recovery.append(lambda state: self._retention.on_block(state.head.header))
-        self._follower.on_commit.append(self._on_commit)
+        self._follower.subscribe(on_recovery=lambda state: self._retention.on_block(state.head.header))
+        self._follower.subscribe(on_commit=self._on_commit)
         self.on_certified: Callable[[Block, Header, ChainParams], None] = lambda *_: None
-        self._follower.on_record.append(self._on_record)
-        self._follower.on_closed.append(lambda state: mark("closed", state.core.height))
+        self._follower.subscribe(on_record=self._on_record)
+        self._follower.subscribe(on_closed=lambda state: mark("closed", state.core.height))
         self._follower.on_failure = loop.fail
         self._receiver = Receiver(
             parts.payloads, loop.scheduler, self._wants, self._deliver, self._relay, self._traces.on_begun
@@ -404,8 +405,8 @@ class ValidatorService:
         loop.watchdog.watch("The reader of updates", self._updates.get_progress)
         self._progress = ChainMetrics(loop.metrics, self._from.state, parts.chain.annotations)
         self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
-        self._follower.on_record.append(self._progress.on_record)
-        self._follower.on_refused.append(self._progress.on_refused)
+        self._follower.subscribe(on_record=self._progress.on_record)
+        self._follower.subscribe(on_refused=self._progress.on_refused)
         self._on_caught_up = _nothing
         self._is_caught_up = False
         self._is_looked_over = False
@@ -451,7 +452,7 @@ class ValidatorService:
             return
         if not self._is_caught_up:
             self._is_caught_up = True
-            self._progress.live = True
+            self._progress.start_counting()
             self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
             is_unconfirmed = self._key in list_unconfirmed(state)
             if is_unconfirmed or not takes_part(state, self._key):
@@ -518,7 +519,7 @@ class ValidatorService:
         sound = []
         for header in self._payloads.list_headers():
             if not self._wants(header):
-                if not self._keeps_payloads:
+                if not self._keep_payloads:
                     self._payloads.drop([compute_update_id(header)])
                 continue
             payload = get_if_intact(self._payloads.get, compute_update_id(header))

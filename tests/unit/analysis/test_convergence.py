@@ -122,7 +122,7 @@ def test_a_service_logs_it_once_and_sets_the_metric(converged: RunResult, caplog
     reader = converged.open_chain()
     meter = NotingMeter()
     metrics = ChainMetrics(meter, reader.begin())
-    metrics.live = True
+    metrics.start_counting()
     values = []
     with caplog.at_level(logging.INFO):
         for step in fold_log(reader.begin(), reader.records()):

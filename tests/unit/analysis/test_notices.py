@@ -304,7 +304,7 @@ def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
 def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> None:
     reader, meter = attacked.open_chain(), NotingMeter()
     progress = ChainMetrics(meter, reader.begin())
-    progress.live = True
+    progress.start_counting()
     for step in fold_log(reader.begin(), reader.records()):
         (progress.on_record if step.broken is None else progress.on_refused)(step)
     worst = attacked.contribution[-1]
@@ -335,7 +335,7 @@ def ask_ledger(result: RunResult, names: dict[bytes, str]) -> Callable[[Sequence
     progress = ChainMetrics(NotingMeter(), reader.begin(), Annotations(names))
     for step in fold_log(reader.begin(), reader.records()):
         (progress.on_record if step.broken is None else progress.on_refused)(step)
-    return lambda keys: [notice for key in keys for notice in progress.get_notices(key)]
+    return lambda keys: [notice for key in keys for notice in progress.notices.get(key)]
 
 
 def test_a_ledger_cannot_write_other_lines_into_a_trainers_log(caplog: pytest.LogCaptureFixture) -> None:

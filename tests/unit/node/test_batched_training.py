@@ -51,7 +51,7 @@ class Simulation:
         self.model = prepared.genesis.initial_model
         self.models.put(self.model, prepared.initial_model)
         self.engine = LearningEngine(self.task, prepared.genesis, self.models, lambda _: None)
-        self.joint = BatchedTraining(self.engine, self.scheduler)
+        self.batching = BatchedTraining(self.engine, self.scheduler)
         self.results: dict[str, Vector | None] = {}
 
     def add(self, name: str, seed: int, start: Vector | None = None, how: TrainSettings = HOW) -> Training:
@@ -60,7 +60,7 @@ class Simulation:
         def finish(base: Vector, trained: TrainedUpdate) -> Vector:
             return trained.vector - base
 
-        self.joint.add(training, finish, lambda result: self.results.update({name: result}))
+        self.batching.add(training, finish, lambda result: self.results.update({name: result}))
         return training
 
     def compute_alone(self, training: Training) -> Vector:

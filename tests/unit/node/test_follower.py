@@ -19,7 +19,7 @@ def build_follower(chain: Chain, log: MemoryLog) -> tuple[SharedLog, list[int]]:
         commits.append(state.height)
 
     follower = SharedLog(log, build_initial_state(chain.genesis))
-    follower.on_commit.append(note)
+    follower.subscribe(on_commit=note)
     return follower, commits
 
 
@@ -102,7 +102,7 @@ def test_the_open_round_is_repeated_without_writing_it_twice() -> None:
     for record in chain.log:
         log.append(record)
     follower, commits = build_follower(chain, log)
-    follower.go_back()
+    follower.rewind_to_last_block()
     assert commits == [1, 2]
     opened = len(chain.log)
     chain.play_round()
@@ -110,7 +110,7 @@ def test_the_open_round_is_repeated_without_writing_it_twice() -> None:
     for record in begun:
         log.append(record)
     late, _ = build_follower(chain, log)
-    late.go_back()
+    late.rewind_to_last_block()
     assert fingerprint(late.state) == fingerprint(follower.state)
     for record in chain.log[opened:]:
         assert late.publish(record)
@@ -125,7 +125,7 @@ def test_the_log_stands_where_the_open_round_goes_otherwise() -> None:
     for record in chain.log[: opened + 3]:
         log.append(record)
     follower, _ = build_follower(chain, log)
-    follower.go_back()
+    follower.rewind_to_last_block()
     assert follower.publish(chain.log[opened + 1])
     assert follower.offset == len(log) == opened + 3
     for record in chain.log[opened + 3 :]:
@@ -139,6 +139,6 @@ def test_what_is_refused_is_written_behind_the_log_that_stood(noise: bytes) -> N
     for record in [*chain.log, bytes([0]) + noise]:
         log.append(record)
     follower, _ = build_follower(chain, log)
-    follower.go_back()
+    follower.rewind_to_last_block()
     assert not follower.publish(b"\xff nothing that is known")
     assert follower.offset == len(log) == len(chain.log) + 2

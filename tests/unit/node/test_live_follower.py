@@ -42,10 +42,10 @@ class Scene:
         self.told: list[tuple[str, int]] = []
         self.refused: list[bytes] = []
         self.lost = 0
-        self.follower.on_commit.append(lambda state: self.told.append(("commit", state.height)))
-        self.follower.on_closed.append(lambda state: self.told.append(("closed", state.core.height)))
-        self.follower.on_refused.append(lambda step: self.refused.append(step.record))
-        self.follower.on_lost.append(self._on_lost)
+        self.follower.subscribe(on_commit=lambda state: self.told.append(("commit", state.height)))
+        self.follower.subscribe(on_closed=lambda state: self.told.append(("closed", state.core.height)))
+        self.follower.subscribe(on_refused=lambda step: self.refused.append(step.record))
+        self.follower.subscribe(on_lost=self._on_lost)
 
     def _on_lost(self) -> None:
         self.lost += 1
@@ -86,7 +86,7 @@ def test_whatever_the_batches_and_the_noise_it_is_the_embedded_followers_chain(
     log = MemoryLog()
     commits: list[int] = []
     reference = SharedLog(log, build_initial_state(CHAIN.genesis))
-    reference.on_commit.append(lambda state: commits.append(state.height))
+    reference.subscribe(on_commit=lambda state: commits.append(state.height))
     scene = Scene(CHAIN)
     for record in records:
         log.append(record)
@@ -323,7 +323,7 @@ def test_a_log_that_takes_nothing_now_holds_nobody_up_and_is_tried_again() -> No
     scheduler = HandScheduler()
     follower = LiveFollower(outbox, build_initial_state(CHAIN.genesis), scheduler)
     lost: list[int] = []
-    follower.on_lost.append(lambda: lost.append(scheduler.now_ms))
+    follower.subscribe(on_lost=lambda: lost.append(scheduler.now_ms))
     broker.set_away(True)
     assert follower.publish(CHAIN.log[0]) is False
     assert scheduler.run_until(lambda: bool(scheduler._timers)), "the failure is told on the loop"

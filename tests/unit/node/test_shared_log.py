@@ -17,8 +17,12 @@ def play() -> tuple[ChainState, list[bytes]]:
 
 def test_followers_share_states_that_are_those_of_the_fold() -> None:
     start, records = play()
-    shared, seen = SharedLog(MemoryLog(), start, remembers=True), []
-    shared.on_append = lambda offset, record: seen.append((offset, record, shared.state))
+    seen = []
+
+    def on_append(offset: int, record: bytes) -> None:
+        seen.append((offset, record, shared.state))
+
+    shared = SharedLog(MemoryLog(), start, remembers=True, on_append=on_append)
     for record in records:
         shared.append(record)
     one = other = alone = start
@@ -36,7 +40,7 @@ def test_followers_share_states_that_are_those_of_the_fold() -> None:
 def test_each_block_is_told_of_once() -> None:
     start, records = play()
     shared, heights = SharedLog(MemoryLog(), start, remembers=True), []
-    shared.on_commit.append(lambda state: heights.append(state.height))
+    shared.subscribe(on_commit=lambda state: heights.append(state.height))
     for record in records:
         shared.append(record)
     assert heights == [1, 2]
@@ -45,8 +49,8 @@ def test_each_block_is_told_of_once() -> None:
 
 def test_what_all_have_passed_is_forgotten_and_can_still_be_folded() -> None:
     start, records = play()
-    shared, held = SharedLog(MemoryLog(), start, remembers=True), []
-    shared.on_append = lambda _, record: held.append(record)
+    held = []
+    shared = SharedLog(MemoryLog(), start, remembers=True, on_append=lambda _, record: held.append(record))
     for record in records:
         shared.append(record)
     shared.forget(3)

@@ -454,11 +454,9 @@ def test_ranges_follow_the_updates(chain, scale, loss, lowest, highest):
 def test_clipped_values_are_counted_and_told_to_their_trainer(chain, caplog):
     """MASK-7."""
     chain.scale = 4.0
-    counts = []
-    chain.trainer_processes[0].node.on_clipped = counts.append
     (header,) = chain.train(0)
     clipped = int((abs(chain.plain[header.update_id][:5]) > 2).sum())
-    assert counts == [clipped] != [0]
+    assert chain.trainer_processes[0].clipped == [clipped] != [0]
     assert f"clipped {clipped} of the 7 values in trainer-0's update for round 2" in caplog.text
 
 

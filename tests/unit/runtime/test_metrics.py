@@ -33,7 +33,8 @@ class Follower:
         self.metrics = Metrics()
         self.state = build_initial_state(chain.genesis)
         self.progress = ChainMetrics(self.metrics, self.state)
-        self.progress.live = live
+        if live:
+            self.progress.start_counting()
         self._read = 0
 
     def catch_up(self) -> Samples:
@@ -93,7 +94,7 @@ def test_what_is_read_again_moves_no_counter() -> None:
     assert actual["flobc_height", ()] == 1
     for name in ("flobc_updates_decided_total", "flobc_round_stage_seconds_count", "flobc_seals_total"):
         assert add_up(actual, name) == 0, name
-    follower.progress.live = True
+    follower.progress.start_counting()
     chain.play_round()
     assert add_up(follower.catch_up(), "flobc_rounds_closed_total") == 1
 

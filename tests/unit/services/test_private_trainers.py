@@ -28,7 +28,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Status
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
-from flobc_trainer.task_setup import build_learning, load_task
+from flobc_trainer.task_setup import build_trainer_context, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
 from tests.support.settings import make_settings
 
@@ -83,8 +83,8 @@ def build_engine(genesis: Genesis) -> LearningEngine:
 def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: float) -> None:
     """PRIV-17: whoever creates a chain with --dp-epsilon need not tell each trainer's operator."""
     genesis = state_budget(replace(build_genesis(params=build_private_params()), training='{"epochs":2}'), 8.0)
-    learning = build_learning(build_engine(genesis), build_settings(dp_epsilon=own))
-    assert learning.max_updates == count_updates(4.0, chosen, 1e-5)
+    context = build_trainer_context(build_engine(genesis), build_settings(dp_epsilon=own))
+    assert context.max_updates == count_updates(4.0, chosen, 1e-5)
     assert decode_train_settings(genesis.training).epochs == 2
 
 
@@ -93,11 +93,11 @@ def test_invalid_budgets_on_a_chain_without_noise(own: float, stated: float) -> 
     """PRIV-17: a trainer that expects protection must not train without it."""
     genesis = state_budget(replace(build_genesis(), training="{}"), stated)
     with pytest.raises(UsageError, match="without differential privacy"):
-        build_learning(build_engine(genesis), build_settings(dp_epsilon=own))
-    assert build_learning(build_engine(genesis), build_settings(dp_epsilon="inf")).max_updates is None
+        build_trainer_context(build_engine(genesis), build_settings(dp_epsilon=own))
+    assert build_trainer_context(build_engine(genesis), build_settings(dp_epsilon="inf")).max_updates is None
 
 
-def publish_one(genesis: Genesis, member: TrainerSpec) -> Payload:
+def publish_one(genesis: Genesis, spec: TrainerSpec) -> Payload:
     """Return the first update that a trainer publishes on a chain."""
     published: list[Payload] = []
 
@@ -108,8 +108,8 @@ def publish_one(genesis: Genesis, member: TrainerSpec) -> Payload:
     follower = Follower()
     follower.state = build_initial_state(genesis)
     environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-    learning = build_learning(build_engine(genesis), build_settings())
-    TrainerNode(environment, learning, member, published.append, joint=train).step()
+    context = build_trainer_context(build_engine(genesis), build_settings())
+    TrainerNode(environment, context, spec, published.append, add_training=train).step()
     return published[0]
 
 
@@ -123,8 +123,8 @@ def test_no_round_waits_for_a_trainer_that_restarts_with_a_spent_budget(monkeypa
     follower.state = chain.state
     monkeypatch.setattr(follower, "publish", chain.send)
     environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-    learning = replace(build_learning(build_engine(chain.state.genesis), build_settings()), max_updates=1)
-    node = TrainerNode(environment, learning, TrainerSpec(1, chain.trainers[1], task.load(DataSource()).train), print)
+    context = replace(build_trainer_context(build_engine(chain.state.genesis), build_settings()), max_updates=1)
+    node = TrainerNode(environment, context, TrainerSpec(1, chain.trainers[1], task.load(DataSource()).train), print)
     node.announce(Status.PRESENT)
     node.step()
     assert chain.state.round_view.active == (chain.trainers[0].public_key,)
@@ -135,13 +135,15 @@ def test_the_seed_of_a_tasks_own_noise_needs_the_trainers_key() -> None:
     genesis, shard = replace(build_genesis(), training="{}"), task.load(DataSource()).train
     trainer, attacker = Chain().trainers[:2]
     trainings: list[Training] = []
-    service = build_learning(build_engine(genesis), build_settings())
-    for learning in (service, replace(service, noise_key=trainer), replace(service, noise_key=attacker)):
+    service = build_trainer_context(build_engine(genesis), build_settings())
+    for context in (service, replace(service, noise_key=trainer), replace(service, noise_key=attacker)):
         follower = Follower()
         follower.state = build_initial_state(genesis)
         environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
-        member = TrainerSpec(0, trainer, shard)
-        TrainerNode(environment, learning, member, print, joint=lambda training, *_: trainings.append(training)).step()
+        spec = TrainerSpec(0, trainer, shard)
+        TrainerNode(
+            environment, context, spec, print, add_training=lambda training, *_: trainings.append(training)
+        ).step()
     own, with_key, guessed = (training.build_task_seed() for training in trainings)
     assert own == with_key != guessed
     assert get_public_seed(own) == get_public_seed(guessed)

@@ -204,7 +204,7 @@ def test_a_running_ledger_learns_each_step_from_the_locked_round_before_its_bloc
     announced: list[tuple[int, bytes]] = []
     with hand_loop() as loop:
         service = build_service(simulation, loop)[0]
-        service._progress.live = True
+        service._progress.start_counting()
 
         def note(step: bytes) -> None:
             state = service._follower.state

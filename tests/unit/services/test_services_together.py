@@ -58,7 +58,7 @@ def require_one_chain(simulation: ServiceSimulation, height: int) -> None:
         log.append(record)
     heads: dict[int, Block] = {}
     follower = SharedLog(log, build_initial_state(simulation.genesis))
-    follower.on_commit.append(lambda state: heads.update({state.height: state.head}))
+    follower.subscribe(on_commit=lambda state: heads.update({state.height: state.head}))
     follower.catch_up()
     assert len(blocks) >= height
     for block in blocks:

@@ -29,10 +29,10 @@ def test_a_seal_replaces_an_abandoned_round_of_its_height(tmp_path: Path) -> Non
     assert (abandoned.progress, abandoned.header != locked.header) == (locked.progress, True)
 
     validator = chain.validators[0]
-    follower = SimpleNamespace(state=build_initial_state(chain.genesis), on_record=[])
+    follower = SimpleNamespace(state=build_initial_state(chain.genesis))
     recovery = LogRecovery(path, MemorySeals(), validator, follower, None, None)  # type: ignore[arg-type]
     for step in fold_log(follower.state, chain.log):
-        follower.on_record[0](step)
+        recovery.on_record(step)
     recovery.store_newest()
     assert decode(LockedRound, path.read_bytes()) == abandoned  # which it may have sealed
     recovery.save(Seal(chain.state.chain, validator.public_key, 1, compute_header_digest(locked.header)))
@@ -43,10 +43,10 @@ def test_no_seal_is_stored_if_its_round_cannot_be(tmp_path: Path) -> None:
     chain, path, seals = ChangingChain(), tmp_path / "round", MemorySeals()
     chain.close_round(0, 1)
     locked, validator = chain.lock(), chain.validators[0]
-    follower = SimpleNamespace(state=build_initial_state(chain.genesis), on_record=[])
+    follower = SimpleNamespace(state=build_initial_state(chain.genesis))
     recovery = LogRecovery(path, seals, validator, follower, None, None)  # type: ignore[arg-type]
     for step in fold_log(follower.state, chain.log):
-        follower.on_record[0](step)
+        recovery.on_record(step)
     path.mkdir()
     with pytest.raises(IsADirectoryError):
         recovery.save(Seal(chain.state.chain, validator.public_key, 1, compute_header_digest(locked.header)))

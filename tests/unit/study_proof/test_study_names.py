@@ -168,7 +168,7 @@ def test_metrics_and_logs_have_names(study):
     meter = Metrics()
     meter.set = meter.add = lambda *_, **given: labels.extend(given.items())
     metrics = ChainMetrics(meter, study.reader.begin(), study.chain.annotations)
-    metrics.live = True
+    metrics.start_counting()
     for step in fold_log(study.reader.begin(), study.reader.records()):
         metrics.on_record(step)
     for role in ("trainer", "validator"):

@@ -80,7 +80,7 @@ from flobc.learning.frameworks.pytorch.reported_metrics import (
     name_metrics,
 )
 from flobc.learning.frameworks.pytorch.running_statistics import normalise_by_examples
-from flobc.learning.frameworks.pytorch.training import Keep, LocalTraining, compute_means
+from flobc.learning.frameworks.pytorch.training import BatchCallback, LocalTraining, compute_means
 from flobc.learning.privacy.default_generators import mixing_seeds
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.task_api.calls import is_replaced
@@ -451,7 +451,7 @@ class TorchTask:
             evaluation = self._evaluate(vector, examples, judged=False)
             return evaluation, evaluation.accuracy
         sheet = MetricAccumulator(self._objective, {name: metric}, has_unclear_flags=self._are_flags_unclear(examples))
-        evaluation = self._evaluate(vector, examples, judged=False, keep=sheet.keep)
+        evaluation = self._evaluate(vector, examples, judged=False, on_batch=sheet.keep)
         values = sheet.compute(evaluation)
         if name not in values:
             raise UsageError(f"The metric {name} has several values; begin the task's metrics with a single number.")
@@ -472,7 +472,7 @@ class TorchTask:
             if compares:
                 comparison.keep(outputs, labels)
 
-        evaluation = self._evaluate(vector, examples, judged=False, keep=keep)
+        evaluation = self._evaluate(vector, examples, judged=False, on_batch=keep)
         if compares:
             self._comparisons[examples] = (_compute_digest(vector), comparison)
         return sheet.compute(evaluation)
@@ -484,7 +484,7 @@ class TorchTask:
         if known is not None and known[0] == digest:
             return known[1]
         comparison = ConstantComparison(self._objective, has_unclear_flags=self._are_flags_unclear(test))
-        self._evaluate(vector, test, judged=False, keep=comparison.keep)
+        self._evaluate(vector, test, judged=False, on_batch=comparison.keep)
         self._comparisons[test] = (digest, comparison)
         return comparison
 
@@ -531,7 +531,9 @@ class TorchTask:
         named = [metric for metric in name_metrics(self.metrics).values() if isinstance(metric, str)]
         read = partial(read_outcomes, self._objective, is_survival="concordance_index" in named)
         batches: list[Outcomes | None] = []
-        self._evaluate(vector, examples, judged=False, keep=lambda *pair: batches.append(read(*pair)), in_order=True)
+        self._evaluate(
+            vector, examples, judged=False, on_batch=lambda *pair: batches.append(read(*pair)), in_order=True
+        )
         parts = [part for part in batches if part is not None]
         if len(parts) < len(batches) or sum(len(part.observed) for part in parts) != len(examples):
             return None
@@ -547,7 +549,7 @@ class TorchTask:
         batch = next(self._open(examples[:1], torch.device("cpu"), torch.float32).split(1))
         kept: list[tuple[Any, Labels]] = []
         with suppress(DataError):  # the whole test set worked, so this example has no known label, or needs a batch
-            self._evaluate(vector, examples[:1], judged=False, keep=lambda *pair: kept.append(pair))
+            self._evaluate(vector, examples[:1], judged=False, on_batch=lambda *pair: kept.append(pair))
         predictions = read_predictions(self._objective, *kept[0]) if kept else None
         if predictions is None or not predictions.is_mask:
             return None
@@ -560,7 +562,13 @@ class TorchTask:
         return [self._evaluate(vector, examples, judged=True) for vector in vectors]
 
     def _evaluate(
-        self, vector: Vector, examples: Examples, *, judged: bool, keep: Keep | None = None, in_order: bool = False
+        self,
+        vector: Vector,
+        examples: Examples,
+        *,
+        judged: bool,
+        on_batch: BatchCallback | None = None,
+        in_order: bool = False,
     ) -> Evaluation:
         with torch.no_grad(), self._explained(examples):
             replica = self._replica(vector, examples, EVALUATION_SEED)
@@ -573,7 +581,7 @@ class TorchTask:
                 arranged = (replace(part, inferer=self.inferer) for part in arranged)
             seeded = replica.seeded(EVALUATION_SEED, traits.draws_evaluation)
             with seeded, replica.drawing():
-                means = compute_means(replica, self._objective, arranged, self.default_settings.batch_size, keep)
+                means = compute_means(replica, self._objective, arranged, self.default_settings.batch_size, on_batch)
         if means is None:
             raise DataError(f"Cannot score {self.name}, because none of the examples has a label; check the shard.")
         return Evaluation(*means, len(examples))

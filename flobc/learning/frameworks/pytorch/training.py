@@ -30,7 +30,7 @@ from flobc.learning.task_api.task import TrainSettings
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER
 
 Row = tuple[Tensor, ...]
-Keep = Callable[[Any, Labels], None]
+BatchCallback = Callable[[Any, Labels], None]
 """A function that gets a model's output for a batch, and the labels."""
 
 
@@ -238,11 +238,15 @@ def _split_batch(batch: Batch, size: int) -> Iterable[Batch]:
 
 
 def compute_means(
-    replica: FlatModule, objective: Objective, batches: Iterable[Batch], training_batch: int, keep: Keep | None = None
+    replica: FlatModule,
+    objective: Objective,
+    batches: Iterable[Batch],
+    training_batch: int,
+    on_batch: BatchCallback | None = None,
 ) -> tuple[float, float] | None:
     """Return the mean loss and the accuracy, which is NaN if the task has none. Return None if no label is known.
 
-    ``keep`` also gets the outputs and labels of each batch.
+    ``on_batch`` also gets the outputs and labels of each batch.
     """
     loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
     answers = loss.new_zeros(2)
@@ -258,6 +262,6 @@ def compute_means(
             loss += objective.loss(outputs, labels).double() * factor
             divisor += weight
         answers += count_correct(objective, outputs, labels).to(answers.device)
-        if keep is not None:
-            keep(outputs, labels)
+        if on_batch is not None:
+            on_batch(outputs, labels)
     return (loss.item() / divisor, (answers[0] / answers[1]).item()) if divisor else None
