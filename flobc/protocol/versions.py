@@ -22,7 +22,6 @@ FORMATS = {
     "flobc-results": PAGE_FORMAT,
     "flobc-chain": 1,
     "flobc-run": 1,
-    "flobc-backup": 1,
     "flobc-study": 1,
     "flobc-card": 1,
     "flobc-federation": 1,

@@ -1,1 +1,1 @@
-"""A whole system as processes on this machine: ``flobc up``, its servers, its backups and its traces."""
+"""A whole system as processes on this machine: ``flobc up``, its servers and its services."""

@@ -16,9 +16,7 @@ SECTIONS = {
         LazyCommand("load-test", f"{__name__}.scaling:load_test", "Measure the throughput with more or fewer nodes"),
         LazyCommand("kafka", f"{__name__}.kafka:kafka", "Run one Kafka broker on this machine"),
     ),
-    "Save and repair": (
-        LazyCommand("backup", f"{__name__}.recovery:backup", "Save a stopped system in one file"),
-        LazyCommand("restore", f"{__name__}.recovery:restore", "Create a system again from its backup"),
+    "Repair": (
         LazyCommand("rebuild-ledger", f"{__name__}.recovery:rebuild_ledger", "Restore a ledger's store in Redis"),
     ),
 }
@@ -26,4 +24,4 @@ SECTIONS = {
 
 @click.group(cls=LazyGroup, sections=SECTIONS)
 def ops() -> None:
-    """Create, change, package, test, measure, save and repair a system."""
+    """Create, change, package, test, measure and repair a system."""

@@ -1,16 +1,13 @@
-"""``flobc ops backup``, ``restore`` and ``rebuild-ledger``: save a system, and bring back what was lost."""
+"""``flobc ops rebuild-ledger``: fill a ledger's store again from another copy of the chain."""
 
 from __future__ import annotations
 
-import os
-from contextlib import closing, suppress
-from dataclasses import asdict
+from contextlib import closing
 from pathlib import Path
 
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import build_stores, get_prefix
-from flobc.chain.archive import open_object_store
 from flobc.chain.locations import parse_ledgers
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote_ledgers import LedgerReader, open_kafka_log
@@ -18,54 +15,12 @@ from flobc.chain.rebuild_ledger import open_rebuild_source, rebuild
 from flobc.cli.chain_location import read_genesis
 from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, show_steps
-from flobc.cli.shared_options import ADDRESSES, ANY_PATH, genesis_option, kafka_option, redis_option, system_option
+from flobc.cli.shared_options import ADDRESSES, genesis_option, kafka_option, redis_option
 from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
-from flobc.ops.local.backup import back_up
-from flobc.ops.local.backup import restore as restore_system
-from flobc.ports.object_store import ObjectStore
 from flobc.protocol.genesis import get_chain_id
 from flobc.runtime.settings import find_kafka, find_redis, find_tls, split_addresses
 from flobc.text.formatting import show_count
-
-_OWNER_ONLY = 0o600
-
-
-def split_address(address: str) -> tuple[ObjectStore, str]:
-    """Return the store and the name of a file. **Raises** UsageError."""
-    folder, slash, name = address.rpartition("/")
-    if not name or folder == "s3:/":
-        raise UsageError(f"{address} names no file; write for example {address.rstrip('/')}/chain.tar")
-    return open_object_store(folder or slash or "."), name
-
-
-@command(example="ops backup --dir chain --out chain.tar")
-@system_option(required=True)
-@option("--out", ANY_PATH, "a new file, also s3://BUCKET/PREFIX/FILE; it will contain secret keys", required=True)
-def backup(root: Path, out: str, console: Console) -> None:
-    """Save a stopped system of flobc up in one file that only its owner may read."""
-    store, name = split_address(out)
-    if name in store.list_names():
-        raise UsageError(f"{out} exists already; choose another name.")
-    with store.writing(name) as file:
-        with suppress(OSError):  # a file in a bucket has no mode
-            os.fchmod(file.fileno(), _OWNER_ONLY)
-        saved = back_up(root, file)
-    hint = "The backup contains secret keys. It is valid until the system is started again."
-    console.answer({"backup": out, "chain": saved.chain, "sealed": saved.sealed}, hint=hint)
-
-
-@command(example="ops restore chain.tar --dir chain --latest")
-@argument("address", text("a file", metavar="FILE"))
-@system_option(required=True)
-@flag("--latest", "declare that the system was not started again after this backup")
-def restore(address: str, root: Path, latest: bool, console: Console) -> None:
-    """Create a system's directory from a FILE that flobc ops backup wrote."""
-    store, name = split_address(address)
-    with store.open(name) as file:
-        saved = restore_system(file, root, is_latest=latest)
-    hint = f"Start the system with: flobc up --dir {root}"
-    console.answer({"directory": str(root), **asdict(saved)}, hint=hint)
 
 
 @command("rebuild-ledger", example="ops rebuild-ledger ledger-1:7100 --genesis chain --redis redis:6379")
