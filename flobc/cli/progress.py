@@ -32,6 +32,7 @@ from flobc.chain.summary import BACKSTOPS, TrainerSummary
 from flobc.cli.output import BLOCK_LEGEND, Console, describe_row, is_plain, list_block_titles, show_share
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.protocol.blocks import Backstop
+from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.traffic import compute_traffic
@@ -94,16 +95,24 @@ def describe_round(report: RoundReport, test: TestReport | None) -> str:
     return f"round {block.height}/{report.rounds}  {updates}  test {shown}  {report.seconds:.1f} s{backstop}"
 
 
-def list_values(index: int, trainer: TrainerSummary, attack: str | None) -> tuple[Any, ...]:
-    """Return a trainer's values for JSON output. Their names are in ``TRAINER_TITLES``."""
-    shares = (trainer.trust_share, trainer.last_weight, trainer.last_score)
-    return index, trainer.key.hex(), *shares, trainer.last_outcome, attack
+def describe_trainer(index: int, name: str, trainer: TrainerSummary, attack: str | None) -> dict[str, Any]:
+    """Return a trainer as JSON data. ``index`` is the number by which options such as ``--attack`` name it."""
+    return {
+        "trainer": index,
+        "name": name,
+        "key": trainer.key.hex(),
+        "trust": trainer.trust_share,
+        "weight": trainer.last_weight,
+        "score": trainer.last_score,
+        "outcome": trainer.last_outcome,
+        "attack": attack,
+    }
 
 
-def describe_trainer(index: int, trainer: TrainerSummary, attack: str | None) -> tuple[str, ...]:
+def list_trainer_cells(name: str, trainer: TrainerSummary, attack: str | None) -> tuple[str, ...]:
     """Return a trainer's cells in a table whose columns are ``TRAINER_TITLES``."""
     shares = map(show_share, (trainer.trust_share, trainer.last_weight, trainer.last_score))
-    return str(index), short_id(trainer.key), *shares, trainer.last_outcome, attack or "-"
+    return name, short_id(trainer.key), *shares, trainer.last_outcome, attack or "-"
 
 
 def describe_opening(settings: ResolvedSettings, kept: str, moved: Path | None, what: str = "") -> str:
@@ -210,11 +219,13 @@ class LiveProgress(PlainProgress):
         self._bars = Progress(*columns, console=console.terminal)
         self._rounds = self._bars.add_task("rounds", total=None)
         self._updates = self._bars.add_task("updates of this round", total=None)
+        self._names: Mapping[bytes, str] = {}
         self.shown = Live(self._bars, console=console.terminal, transient=True, refresh_per_second=8)
 
     def on_start(self, state: ChainState, rounds: int, warning: str | None) -> None:
-        """Set the length of the bar."""
+        """Set the length of the bar, and keep the trainers' names."""
         super().on_start(state, rounds, warning)
+        self._names = get_names(state.genesis, state.core)
         self._bars.update(self._rounds, completed=min(state.height, rounds), total=rounds)
 
     def on_update(self, height: int, received: int, decided: int, expected: int) -> None:
@@ -226,21 +237,26 @@ class LiveProgress(PlainProgress):
         super().on_round(report)
         self._bars.update(self._rounds, completed=report.block.height)
         self._bars.reset(self._updates)
-        self.shown.update(Group(build_table(report.trainers, report.attacks), self._bars))
+        self.shown.update(Group(build_table(report.trainers, self._names, report.attacks), self._bars))
 
 
-def build_table(trainers: Mapping[int, TrainerSummary], attacks: Mapping[int, str]) -> Table:
+def build_table(
+    trainers: Mapping[int, TrainerSummary], names: Mapping[bytes, str], attacks: Mapping[int, str]
+) -> Table:
     """Return the table of trainers. If there are too many trainers, show only those with the most trust."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for title in TRAINER_TITLES:
         table.add_column(title, justify="right" if title in ("trust", "weight", "score") else "left")
+
     shown = list(trainers)
     if len(trainers) > MAX_ROWS:
         shown = sorted(trainers, key=lambda index: (-trainers[index].trust_share, index))[:MAX_ROWS]
+
     for index in shown:
         trainer = trainers[index]
+        name = names.get(trainer.key, str(index))  # ``names`` lacks trainers that joined during the run
         style = {"accepted": "", "none": "dim"}.get(trainer.last_outcome, "red")
-        table.add_row(*describe_trainer(index, trainer, attacks.get(index)), style=style)
+        table.add_row(*list_trainer_cells(name, trainer, attacks.get(index)), style=style)
     if len(shown) < len(trainers):
         table.add_row(Text(f"... and {len(trainers) - len(shown)} more", style="dim"))
     return table

@@ -46,7 +46,7 @@ from flobc.cli.progress import (
     build_progress,
     describe_opening,
     describe_trainer,
-    list_values,
+    list_trainer_cells,
 )
 from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
 from flobc.cli.shared_options import DEFAULT_PORT
@@ -214,7 +214,10 @@ def print_end(
     """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
     keys = [identity.public_key for identity in result.prepared.trainers]
     admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
-    trainers = [(index, trainer, result.attacks.get(index)) for index, trainer in admitted.items()]
+    trainers = [
+        (index, result.state.get_name(trainer.key), trainer, result.attacks.get(index))
+        for index, trainer in admitted.items()
+    ]
     summary = {
         "height": result.state.height,
         "head": compute_header_digest(result.state.head.header).hex(),
@@ -226,7 +229,7 @@ def print_end(
         "sites_alone": [{name: replace_infinite(value) for name, value in row.items()} for row in alone],
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
-        "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
+        "trust": [describe_trainer(*trainer) for trainer in trainers],
         "notices": result.notices,
         "converged": result.has_converged,
         "advice": result.advice,
@@ -254,7 +257,7 @@ def print_end(
             print_table(_ROUND_TITLES, map(describe_round, list_rounds(result)[-_MAX_ROWS:]))
             print()
         if result.scenario is None or len(trainers) <= _MAX_ROWS:
-            print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
+            print_table(TRAINER_TITLES, (list_trainer_cells(*trainer[1:]) for trainer in trainers))
         else:
             print(f"trainers.csv in the directory has a row for each of the {len(keys)} trainers.")
         if result.sites:

@@ -103,7 +103,7 @@ def test_a_run_says_how_it_ended(straight: dict[str, Any]) -> None:
     assert straight["test_accuracy"] > 0.5
     assert list(straight["accuracy_by_height"]) == [str(height) for height in range(ROUNDS + 1)]
     assert [row["accuracy"] for row in straight["history"]] == list(straight["accuracy_by_height"].values())[1:]
-    assert len(straight["trust"]) == 3
+    assert [(row["trainer"], row["name"]) for row in straight["trust"]] == [(n, f"trainer-{n}") for n in range(3)]
     assert straight["stderr"].count("round ") == ROUNDS
     assert "\x1b" not in straight["stderr"]
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+from flobc.chain.block_checks import read_certified_state
 from flobc.errors import FlobcError, TransientError, VerificationError
 from flobc.node.round_results import find_result_defect
 from flobc.ops.load_test.delivery_check import DecisionLog
@@ -15,6 +16,7 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.unmasking import find_unmasking_defect
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import short_id
 from flobc.protocol.roles.light_client import require_body
 
 FETCHERS = 8
@@ -42,6 +44,7 @@ class BlockVerifier:
 
     def __init__(self, genesis: Genesis, ledger: LedgerPeer, start: int, get_height: Callable[[], int]) -> None:
         self.start = start
+        self._genesis = genesis
         self._ledger = ledger
         self._get_height = get_height
         self._client = build_light_client(genesis, ledger)
@@ -88,6 +91,15 @@ class BlockVerifier:
     def get_configuration(self, height: int) -> Configuration:
         """Return the configuration of a block whose parent is verified."""
         return self._client.get_configuration(height)
+
+    def find_name(self, key: bytes) -> str:
+        """Return a node's name, or the beginning of its key if no ledger has the state that names it."""
+        if key in self._genesis.names:
+            return self._genesis.names[key]
+        try:
+            return read_certified_state(self._genesis, self._ledger).get_name(key)
+        except TransientError:
+            return short_id(key)
 
     def check_model(self) -> bool:
         """Download the model of the newest verified block, and return whether the ledgers have it.

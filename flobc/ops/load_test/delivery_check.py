@@ -201,20 +201,31 @@ class DeliveryCheck:
         if self._failure is not None:
             raise self._failure
 
-    def count_statuses(self, book: DecisionLog) -> Counter[DeliveryStatus]:
-        """Return, for each status, the number of completely published updates. Log each lost one."""
+    def count_statuses(
+        self, decisions: DecisionLog, find_name: Callable[[bytes], str] = short_id
+    ) -> Counter[DeliveryStatus]:
+        """Return, for each status, the number of completely published updates. Log each lost one.
+
+        Args:
+            decisions: What the blocks have decided so far.
+            find_name: Returns the name of a trainer's key. It is called only for lost updates.
+        """
         with self._lock:
-            whole = [(update, each) for update, each in self._updates.items() if each.at_height is not None]
-        judged = [(book.judge(update, each), each) for update, each in whole]
-        for lost in (each for status, each in judged if status is DeliveryStatus.LOST):
-            logger.warning(
-                "No block decides update %d of trainer %s from base %d, which Kafka had at height %s.",
-                lost.header.k,
-                short_id(lost.header.trainer),
-                lost.header.base_height,
-                lost.at_height,
-            )
-        return Counter(status for status, _ in judged)
+            complete = {update: each for update, each in self._updates.items() if each.at_height is not None}
+
+        counts: Counter[DeliveryStatus] = Counter()
+        for update, published in complete.items():
+            status = decisions.judge(update, published)
+            counts[status] += 1
+            if status is DeliveryStatus.LOST:
+                logger.warning(
+                    "No block decides update %d of %s from base %d, which Kafka had at height %s.",
+                    published.header.k,
+                    find_name(published.header.trainer),
+                    published.header.base_height,
+                    published.at_height,
+                )
+        return counts
 
     def note(self, values: Iterable[bytes]) -> None:
         """Add records of the topic. Unknown records are ignored."""

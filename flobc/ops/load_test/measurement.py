@@ -369,7 +369,7 @@ class StepRunner:
         if delivery is None:
             return "none decided twice; lost updates not checked, because the Kafka address is unknown (--kafka)"
 
-        statuses = delivery.count_statuses(self._book)
+        statuses = delivery.count_statuses(self._book, self._verifier.find_name)
         if statuses[DeliveryStatus.LOST]:
             raise VerificationError(
                 self._book.height,

@@ -135,3 +135,11 @@ def test_the_manual_names_every_command() -> None:
         named = {f"`flobc {command}`", f"`{word}`"}
         start = " ".join(["| `flobc", *group]) if group else ""
         assert any(row.startswith(start) and any(name in row for name in named) for row in rows), command
+
+
+def test_the_last_table_of_a_run_names_its_trainers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    options = ["--trainers", "2", "--validators", "1", "--rounds", "1", "--workers", "1"]
+    assert main(["run", "examples.numpy_task:task", *options, "--dir", str(tmp_path / "run"), "--quiet"]) == 0
+
+    table = capsys.readouterr().out.splitlines()[-3:]
+    assert [row.split()[0] for row in table] == ["trainer", "trainer-0", "trainer-1"]

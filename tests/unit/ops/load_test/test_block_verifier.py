@@ -41,6 +41,14 @@ def test_each_block_after_the_start_is_read_once() -> None:
     assert sorted(ledger.requested) == [2, 3, 4, 5]
 
 
+def test_a_member_is_found_by_its_name_and_a_stranger_by_its_key() -> None:
+    ledger = Ledger()
+    trainer = ledger.genesis.trainers[0]
+    with BlockVerifier(ledger.genesis, ledger, 2, lambda: 5) as verifier:
+        assert verifier.find_name(trainer) == ledger.genesis.names[trainer]
+        assert verifier.find_name(bytes(32)) == "00000000"
+
+
 @pytest.mark.parametrize(("changes", "rule"), [({"certificate": ()}, "CHAIN-6"), ({"body": EMPTY_BODY}, "CHAIN-7")])
 def test_invalid_block(changes: dict[str, object], rule: str) -> None:
     """CHAIN-6, CHAIN-7."""

@@ -194,5 +194,7 @@ def test_a_lost_update_is_named(caplog: pytest.LogCaptureFixture) -> None:
         chain.play_round(0, 1)
     delivery = DeliveryCheck(MemoryBroker().open("updates"), lambda: 1, from_start=True)
     delivery.note([encode_record(header), encode_record(UpdateChunk(compute_update_id(header), 0, (), b"x"))])
-    assert delivery.count_statuses(build_book(chain)) == {DeliveryStatus.LOST: 1}
-    assert f"trainer {header.trainer.hex()[:8]} from base 0, which Kafka had at height 1" in caplog.text
+
+    names = {header.trainer: "south"}
+    assert delivery.count_statuses(build_book(chain), names.__getitem__) == {DeliveryStatus.LOST: 1}
+    assert "of south from base 0, which Kafka had at height 1" in caplog.text
