@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from statistics import fmean, median, median_high
 from typing import NamedTuple
 
+from flobc.analysis.data_coverage import DataCoverage
 from flobc.chain.annotations import Annotations
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.genesis import SCORE_ONE
@@ -128,18 +129,31 @@ def build_release_commands(name: str, namespace: str) -> ChainCommands:
     return ChainCommands(f"--release {name} -n {namespace}", ending)
 
 
-def describe_convergence(height: int, commands: ChainCommands, annotations: Annotations) -> str:
+def describe_convergence(
+    height: int, commands: ChainCommands, annotations: Annotations, coverage: DataCoverage | None = None
+) -> str:
     """Return that the model has converged at this height, and what to do.
 
     Args:
         height: The chain's newest block.
         commands: How to name the chain.
         annotations: Say whether the training has ended already, or is a study's, which its sites have fixed.
+        coverage: How much of the training data has a trainer, or None if the caller does not know.
     """
-    finding = f"The model has converged: the validators' loss has not fallen in the {BLOCKS} blocks up to {height}."
+    evidence = f"the validators' loss has not fallen in the {BLOCKS} blocks up to {height}"
+    if coverage is not None and coverage.unused:
+        finding = (
+            f"The model may have converged on only part of the data: {evidence}, but {coverage.describe()}. "
+            "Run the missing trainers before you accept this model."
+        )
+    else:
+        finding = f"The model has converged: {evidence}."
     if annotations.study is not None:
         return finding
+
+    sentences = [finding]
     has_ended = annotations.rounds is not None and height >= annotations.rounds
-    ending = "" if has_ended else commands.ending.replace("HEIGHT", str(height))
-    export = f"Export the best model with `flobc model export {commands.location} --height best --out model`."
-    return " ".join(filter(None, (finding, ending, export)))
+    if commands.ending and not has_ended:
+        sentences.append(commands.ending.replace("HEIGHT", str(height)))
+    sentences.append(f"Export the best model with `flobc model export {commands.location} --height best --out model`.")
+    return " ".join(sentences)

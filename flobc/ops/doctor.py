@@ -39,7 +39,7 @@ from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.settings import RedisSettings, show_address
 from flobc.adapters.redis.stores import get_prefix
 from flobc.analysis.absences import compute_attendance, read_attendance
-from flobc.analysis.convergence import describe_convergence
+from flobc.analysis.convergence import ChainCommands, describe_convergence
 from flobc.analysis.data_coverage import DataCoverage
 from flobc.analysis.directory_commands import find_commands
 from flobc.analysis.problem_notices import Notice, NoticeWatch, list_sentences, read_watch
@@ -638,9 +638,19 @@ def check_notices(notices: Sequence[Notice], height: int, annotations: Annotatio
 
 
 def check_convergence(watch: NoticeWatch, root: Path | None, annotations: Annotations) -> Iterator[CheckResult]:
-    """Yield that the model has converged, if it has. That is no fault."""
-    if watch.find_convergence():
-        yield CheckResult("ok", CONVERGENCE, describe_convergence(watch.height, find_commands(root), annotations))
+    """Yield that the model has converged, if it has. ``root`` is the directory of a run or a system, if known."""
+    if not watch.find_convergence():
+        return
+    coverage = find_system_coverage(root) if root is not None and is_system_directory(root) else None
+    yield build_convergence_result(watch.height, find_commands(root), annotations, coverage)
+
+
+def build_convergence_result(
+    height: int, commands: ChainCommands, annotations: Annotations, coverage: DataCoverage | None
+) -> CheckResult:
+    """Return the finding for a converged model. It is a warning only if part of the data has no trainer."""
+    level: Level = "warning" if coverage is not None and coverage.unused else "ok"
+    return CheckResult(level, CONVERGENCE, describe_convergence(height, commands, annotations, coverage))
 
 
 def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResult]:

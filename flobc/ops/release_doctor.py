@@ -10,14 +10,22 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from functools import partial
 
 from flobc.adapters.kubernetes.release import LEDGER_PORT, Pod, Release, Workload
-from flobc.analysis.convergence import build_release_commands, describe_convergence
+from flobc.analysis.convergence import build_release_commands
+from flobc.analysis.data_coverage import DataCoverage
 from flobc.chain.annotations import Annotations
 from flobc.errors import FlobcError, UsageError
-from flobc.ops.doctor import CONVERGENCE, CheckResult, Level, check_coverage, describe_backdoor, describe_health_issue
+from flobc.ops.doctor import (
+    CONVERGENCE,
+    CheckResult,
+    Level,
+    build_convergence_result,
+    check_coverage,
+    describe_backdoor,
+    describe_health_issue,
+)
 from flobc.ops.release_data import find_release_coverage
 from flobc.runtime import connection_monitor
 from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, FILE_NAME
@@ -33,20 +41,34 @@ _LOCAL_CHECKS = ("python", "torch")
 
 
 def examine_release(release: Release, rounds: int | None = None) -> Iterator[CheckResult]:
-    """Yield the findings about a release's pods, servers and nodes. **Raises** FlobcError if it cannot be listed.
+    """Yield the findings about a release's pods, servers and nodes.
 
-    ``rounds`` is the height at which training ends; by default that of the release's values.
+    Args:
+        release: The Helm release of a chain.
+        rounds: The height at which training ends; by default that of the release's values.
+
+    Raises:
+        FlobcError: If the release's workloads or pods cannot be listed.
     """
     workloads = release.list_workloads()
     pods = release.list_pods()
     yield from check_pods(release, workloads, pods)
-    yield from check_data(release)
+
+    try:
+        coverage = find_release_coverage(release)
+    except FlobcError as error:
+        coverage = None
+        yield CheckResult("warning", "training data", f"not checked: {error}")
+    yield from check_coverage(coverage, "run more trainers, or divide the data again (`flobc docs kubernetes`)")
+
     rounds = rounds or max((int(each.environment.get("FLOBC_ROUNDS", 0)) for each in workloads), default=0)
-    yield from check_servers(release, workloads, pods, rounds)
+    for finding in check_servers(release, workloads, pods, rounds):
+        yield name_release(finding, release, rounds, coverage)
+
     nodes = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator", "ledger")]
     with ThreadPoolExecutor(_THREADS, "flobc-doctor") as threads:
         findings = [finding for found in threads.map(partial(_check_node, release), nodes) for finding in found]
-    yield from dict.fromkeys(findings)
+    yield from dict.fromkeys(findings)  # a lack of rights gives the same finding for every pod
 
 
 def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[Pod]) -> Iterator[CheckResult]:
@@ -65,16 +87,6 @@ def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[P
             missing = f"{counts}; Kubernetes has not created {wanted - len(existing)}: {refusal.rstrip('.')}."
             yield CheckResult("problem", f"{role} pods", missing)
         yield from (_describe_unready(release, pod) for pod in existing if not pod.is_ready)
-
-
-def check_data(release: Release) -> Iterator[CheckResult]:
-    """Yield how much of the release's training data has no trainer."""
-    try:
-        coverage = find_release_coverage(release)
-    except FlobcError as error:
-        yield CheckResult("warning", "training data", f"not checked: {error}")
-        return
-    yield from check_coverage(coverage, "run more trainers, or divide the data again (`flobc docs kubernetes`)")
 
 
 def check_site_pod(release: Release) -> Iterator[CheckResult]:
@@ -129,16 +141,21 @@ def check_servers(
         reason = (output.stderr.splitlines() or ["it printed nothing."])[-1]
         yield CheckResult("problem", "servers and chain", f"not checked, because it failed in {pod.name}: {reason}")
         return
-    yield from (name_release(finding, release, rounds) for finding in findings if finding.check not in _LOCAL_CHECKS)
+    yield from (finding for finding in findings if finding.check not in _LOCAL_CHECKS)
 
 
-def name_release(finding: CheckResult, release: Release, rounds: int) -> CheckResult:
-    """Return a finding with this release's commands. A pod knows only those for any chain; a study has none."""
+def name_release(
+    finding: CheckResult, release: Release, rounds: int, coverage: DataCoverage | None = None
+) -> CheckResult:
+    """Return a finding of convergence with this release's commands and coverage, and any other finding as it is.
+
+    A pod knows neither its release nor the other pods. A study's finding has no commands, and stays as it is.
+    """
     height = re.search(r"--set rounds=(\d+)", finding.message)
     if finding.check != CONVERGENCE or height is None:
         return finding
     commands = build_release_commands(release.name, release.namespace)
-    return replace(finding, message=describe_convergence(int(height[1]), commands, Annotations(rounds=rounds or None)))
+    return build_convergence_result(int(height[1]), commands, Annotations(rounds=rounds or None), coverage)
 
 
 def _check_node(release: Release, pod: Pod) -> list[CheckResult]:

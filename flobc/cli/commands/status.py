@@ -80,7 +80,8 @@ def status(location: ChainLocation, console: Console) -> None:
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
     data["converged"] = bool(watch.find_convergence())
     if data["converged"]:
-        shown.append(("converged", describe_convergence(reader.height, find_chain_commands(location), annotations)))
+        commands = find_chain_commands(location)
+        shown.append(("converged", describe_convergence(reader.height, commands, annotations, coverage)))
     data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     data["site_table"] = describe_site_table(table)
     data["readers"] = readers

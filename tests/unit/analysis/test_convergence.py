@@ -12,6 +12,7 @@ import pytest
 
 from flobc import RunResult, run
 from flobc.analysis.convergence import ANY_CHAIN, BLOCKS, Progress, describe_convergence, has_converged
+from flobc.analysis.data_coverage import compute_coverage
 from flobc.analysis.problem_notices import BlockSymptoms, find_notices
 from flobc.chain.annotations import Annotations
 from flobc.chain.offchain_metadata import find_annotations
@@ -76,6 +77,19 @@ def test_a_release_s_doctor_names_the_release_and_an_ended_one_only_the_export()
     assert ended.endswith(
         "90. Export the best model with `flobc model export --release lab -n ml --height best --out model`."
     )
+
+
+@pytest.mark.parametrize(("trainers", "level"), [([0, 1], "ok"), ([0], "warning")])
+def test_convergence_is_no_success_while_data_has_no_trainer(trainers: list[int], level: str) -> None:
+    release_doctor = pytest.importorskip("flobc.ops.release_doctor")
+    release = release_doctor.Release(None, "ml", "lab")
+    in_pod = CheckResult("ok", CONVERGENCE, describe_convergence(90, ANY_CHAIN, Annotations()))
+
+    finding = release_doctor.name_release(in_pod, release, 0, compute_coverage(2, trainers))
+
+    assert finding.level == level
+    assert finding.message.startswith("The model has converged") == (level == "ok")
+    assert ("but 1 of 2 shards has no trainer" in finding.message) == (level == "warning")
 
 
 @pytest.fixture(scope="module")
