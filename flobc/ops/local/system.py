@@ -178,7 +178,8 @@ def start_system(
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
     if not is_system_directory(root):
-        # A stored plan with a wrong slowdown could never start.
+        # A stored plan with a wrong slowdown could never start. ``create_system`` has not seen the slowdowns if the
+        # genesis comes from an earlier command, such as `flobc ops genesis`.
         choose_slowdowns(slowdowns, settings.trainers, [site.name for site in load_sites(root)])
         plan = _draw_plan(ledgers, settings, trainers_per_process)
         plan = dataclasses.replace(

@@ -99,6 +99,13 @@ def test_invalid_experiment_of_a_system(tmp_path: Path, options: list[str], word
     assert not list(tmp_path.iterdir())
 
 
+def test_invalid_slowdown_of_an_existing_genesis_is_not_stored(tmp_path: Path) -> None:
+    create(tmp_path, "0", "iid")
+    with pytest.raises(UsageError, match="no trainer '7'"):
+        system.start_system(tmp_path, 1, print, slowdowns=["2@[7]"])
+    assert not (tmp_path / "system.json").exists()
+
+
 @pytest.mark.parametrize(("name", "partition"), [("0", "iid"), ("0", "groups"), *((site, "groups") for site in SIZES)])
 def test_only_the_named_trainer_attacks(tmp_path: Path, monkeypatch, name: str, partition: str) -> None:
     create(tmp_path, name, partition)
