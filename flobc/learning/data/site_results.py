@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import list_members
-from flobc.learning.task_api.calls import keeps_state, measure
+from flobc.learning.task_api.calls import is_stateful, measure
 from flobc.learning.task_api.capabilities import SegmentingTask, has_capability
 from flobc.learning.task_api.task import Examples, Indices, Splits, Task, TrainSettings, Vector
 
@@ -123,7 +123,7 @@ def train_alone(
     lowest = math.inf
     state = b""
     for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
-        if keeps_state(task):
+        if is_stateful(task):
             result, state = task.train_with_state(vector, train, settings, seed, state)
         else:
             result = task.train(vector, train, settings, seed)

@@ -35,7 +35,7 @@ def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
     return has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many")
 
 
-def keeps_state(task: Task) -> TypeGuard[StatefulTask]:
+def is_stateful(task: Task) -> TypeGuard[StatefulTask]:
     """Return whether the trainers of ``task`` keep a state, and so call ``train_with_state``."""
     return has_capability(task, StatefulTask)
 

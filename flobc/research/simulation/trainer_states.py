@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
-from flobc.learning.task_api.calls import keeps_state
+from flobc.learning.task_api.calls import is_stateful
 from flobc.learning.task_api.capabilities import FeedbackTask, RoundTestingTask, has_capability
 from flobc.learning.task_api.task import Examples, Task, Vector
 
@@ -25,7 +25,7 @@ class TrainerStates:
         self._temporary = None
         self.files = None
         self.feedback: list[bytes] = []
-        if keeps_state(task):
+        if is_stateful(task):
             if directory is None:
                 self._temporary = tempfile.TemporaryDirectory(prefix="flobc-states-")
                 directory = Path(self._temporary.name)

@@ -30,7 +30,7 @@ from flobc.host.process_memory import collecting_rarely
 from flobc.learning.data.task_uri import TaskUri
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import assign_node, closing_task, keeps_state
+from flobc.learning.task_api.calls import assign_node, closing_task, is_stateful
 from flobc.learning.task_api.capabilities import DataDependentTask, PartitionedTask, ProcessTask, has_capability
 from flobc.learning.task_api.model_constants import describe_other_clock, list_model_constants
 from flobc.learning.task_api.model_digest import compute_model_digest
@@ -236,7 +236,7 @@ class Job:
             require_gradients(self.task)
         settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
         batch = self._splits.train[: settings.batch_size]
-        if keeps_state(self.task):
+        if is_stateful(self.task):
             result, _ = self.task.train_with_state(first, batch, settings, 0, b"")
         else:
             result = self.task.train(first, batch, settings, 0)

@@ -14,7 +14,7 @@ from flobc.host.process_memory import collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, keeps_state, prefers_many
+from flobc.learning.task_api.calls import assign_node, describe_missing_feedback, is_stateful, prefers_many
 from flobc.learning.task_api.task import Examples, Task
 from flobc.learning.task_api.train_settings import decode_budget
 from flobc.learning.tasks.registry import get_agreed_task
@@ -114,7 +114,7 @@ def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> 
         engine,
         settings.seed,
         max_updates=count_affordable(privacy, budget),
-        states=FileLocalStates(states) if keeps_state(engine.task) else None,
+        states=FileLocalStates(states) if is_stateful(engine.task) else None,
     )
 
 
