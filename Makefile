@@ -24,7 +24,7 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 CHART_ROLES := ledger explorer validator trainer
 ROLES ?= $(CHART_ROLES) site
 IMAGES := $(foreach role,$(CHART_ROLES),flobc-$(role):$(TAG))
-LOCKS := $(patsubst %,requirements/%.txt,uv user lock torch)
+LOCKS := $(patsubst %,requirements/%.txt,uv lock torch)
 
 .PHONY: help setup demo run kafka test test-slow test-base test-lowest test-flower test-gpu test-newest soak zoo e2e-cluster e2e-kind release-check version cluster-tools check bench proto docs vectors stored site charts dashboards images kind-up up scale load down kind-down lock clean
 .DEFAULT_GOAL := help

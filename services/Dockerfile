@@ -6,9 +6,25 @@ ARG BASE=python:3.11-slim
 # The processor for which kernels are compiled, as LLVM names it.
 ARG PROCESSOR=generic
 
+# uv installs extras of pyproject.toml into /opt/venv, with the versions and hashes of the lock file.
+# uv itself stays in this stage.
 FROM ${BASE} AS installer
-ENV PIP_DISABLE_PIP_VERSION_CHECK=1
-RUN python -m venv /opt/venv
+# Optional mirror of the package index.
+ARG PIP_INDEX_URL
+WORKDIR /build
+COPY requirements/uv.txt ./
+RUN python -m venv /opt/venv && \
+    pip install --disable-pip-version-check --no-cache-dir --require-hashes -r uv.txt
+COPY pyproject.toml requirements/lock.txt requirements/torch.txt ./
+# The packages of torch.txt are excluded, because they get a layer of their own.
+ENV VIRTUAL_ENV=/opt/venv \
+    UV_CONSTRAINT=lock.txt \
+    UV_REQUIRE_HASHES=1 \
+    UV_EXCLUDE=torch.txt \
+    UV_COMPILE_BYTECODE=1 \
+    UV_NO_CACHE=1 \
+    UV_SYSTEM_CERTS=1 \
+    UV_DEFAULT_INDEX=${PIP_INDEX_URL}
 
 FROM ${BASE} AS library
 COPY LICENSE /app/
@@ -43,11 +59,9 @@ WORKDIR /app
 USER 10001:10001
 LABEL org.opencontainers.image.licenses="Apache-2.0"
 
+# The chart's Jobs run in this image and in the validator's, so both have the Kubernetes client.
 FROM installer AS ledger-packages
-# Optional mirror of the package index.
-ARG PIP_INDEX_URL
-COPY requirements/ledger.txt /build/
-RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/ledger.txt
+RUN uv pip install -r pyproject.toml --extra kubernetes --extra s3 --extra services --extra tracing
 
 # Otherwise every new container would compile the same kernels.
 FROM ledger-packages AS kernels
@@ -71,9 +85,7 @@ LABEL org.opencontainers.image.title="flobc-ledger" \
 ENTRYPOINT ["python", "-m", "flobc_ledger"]
 
 FROM installer AS explorer-packages
-ARG PIP_INDEX_URL
-COPY requirements/explorer.txt /build/
-RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/explorer.txt
+RUN uv pip install -r pyproject.toml --extra explorer --extra services
 
 FROM runtime AS explorer
 COPY --from=explorer-packages /opt/venv /opt/venv
@@ -87,24 +99,31 @@ LABEL org.opencontainers.image.title="flobc-explorer" \
       org.opencontainers.image.revision="${REVISION}"
 ENTRYPOINT ["python", "-m", "flobc_explorer"]
 
-FROM installer AS learner-packages
-ARG PIP_INDEX_URL
-COPY requirements/learner.txt /build/
-RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/learner.txt
-
-FROM installer AS torch
+FROM ${BASE} AS torch
 ARG PIP_INDEX_URL
 # cpu: the small wheel from TORCH_INDEX in the locked version. locked: the ordinary wheel with CUDA, checked by hash.
 ARG TORCH=cpu
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 COPY requirements/torch.txt /build/
+# Both branches pin the version.
+# hadolint ignore=DL3013
 RUN if [ "$TORCH" = locked ]; then \
       set -- --require-hashes -r /build/torch.txt; \
     else \
       set -- --index-url "$TORCH_INDEX" \
         "torch==$(sed -n 's/^torch==\([0-9.]*\).*/\1/p' /build/torch.txt)+cpu"; \
     fi && \
-    /opt/venv/bin/pip install --no-cache-dir --no-deps --target /opt/torch "$@"
+    pip install --disable-pip-version-check --no-cache-dir --no-deps --target /opt/torch "$@"
+
+# Excluding torch also excludes what only torch needs, such as sympy. Its wheel lists these packages.
+FROM installer AS torch-installer
+COPY --from=torch /opt/torch/torch-*.dist-info/METADATA ./
+RUN sed -n 's/^Requires-Dist: //p' METADATA > torch-needs.in && \
+    uv pip compile --quiet torch-needs.in --output-file torch-needs.txt
+
+FROM torch-installer AS learner-packages
+RUN uv pip install -r torch-needs.txt -r pyproject.toml \
+      --extra data --extra kubernetes --extra services --extra torch --extra tracing
 
 # The layers that trainers and validators share. Large layers that rarely change come first.
 FROM runtime AS learner
@@ -134,10 +153,9 @@ LABEL org.opencontainers.image.title="flobc-trainer" \
       org.opencontainers.image.revision="${REVISION}"
 ENTRYPOINT ["python", "-m", "flobc_trainer"]
 
-FROM installer AS site-packages
-ARG PIP_INDEX_URL
-COPY requirements/site.txt /build/
-RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/site.txt
+FROM torch-installer AS site-packages
+RUN uv pip install -r torch-needs.txt -r pyproject.toml \
+      --extra data --extra explorer --extra kubernetes --extra results --extra services --extra torch --extra tracing
 
 # A site and its studies, each of which runs all four programs in one pod. It shares the torch layer with learners.
 FROM runtime AS site

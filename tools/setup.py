@@ -43,10 +43,14 @@ BASE_PYTHON = os.path.realpath(sys.executable)
 USER_READY = ".ready-user"
 READY = ".ready"
 PURPOSES = {USER_READY: "FLoBC", READY: "the tools for tests and checks"}
-LOCKS = tuple(f"requirements/{name}.txt" for name in ("uv", "user", "lock", "torch"))
-UV_LOCK, USER_LOCK, MAIN_LOCK, TORCH_LOCK = LOCKS
+UV_LOCK = "requirements/uv.txt"
+MAIN_LOCK = "requirements/lock.txt"
+TORCH_LOCK = "requirements/torch.txt"
+LOCKS = (UV_LOCK, MAIN_LOCK, TORCH_LOCK)
+USER_EXTRAS = ("data", "explorer", "operator", "results", "services", "torch")
+"""What the commands of the README need."""
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
-TORCH_PATIENCE_S = 4
+TORCH_INDEX_TIMEOUT_S = 4
 ORDINARY_TORCH_BYTES = 7 * 10**9  # torch and its GPU libraries take 5.1 GB on Linux; the rest is space to unpack them
 # uv does not read pip's settings, so pass on the user's mirror, certificates and local wheels
 PIP_TO_UV = {
@@ -64,7 +68,7 @@ class StepError(Exception):
 def compute_digest() -> str:
     """Return a digest of everything that determines the content of the environment."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    inputs = json.dumps([sys.version, str(ROOT), settings["project"], settings["build-system"]])
+    inputs = json.dumps([sys.version, str(ROOT), settings["project"], settings["build-system"], USER_EXTRAS])
     locks = [(ROOT / lock).read_bytes() for lock in LOCKS]
     return hashlib.sha256(b"\n".join([inputs.encode(), *locks])).hexdigest()
 
@@ -79,7 +83,11 @@ def is_ready(marker: str, digest: str) -> bool:
 
 
 def run_step(label: str, *command: str, environment: dict[str, str] | None = None) -> None:
-    """Run a command in the project folder and show its label and duration."""
+    """Run a command in the project folder and show its label and duration.
+
+    Raises:
+        StepError: If the command fails.
+    """
     started = time.monotonic()
     with tempfile.TemporaryFile("w+", errors="replace") as output:
         with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=output, stderr=output) as process:
@@ -88,10 +96,13 @@ def run_step(label: str, *command: str, environment: dict[str, str] | None = Non
                     print(f"  {label} ... {time.monotonic() - started:.0f} s", end="\r", flush=True)
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(timeout=0.5)
+
         if process.returncode:
             print(f"  {label}: failed after {time.monotonic() - started:.1f} s")
             output.seek(0)
-            raise StepError("\n".join(output.read().strip().splitlines()[-12:]))
+            last_lines = output.read().strip().splitlines()[-12:]
+            raise StepError("\n".join(last_lines))
+
     print(f"  {label}: {time.monotonic() - started:.1f} s     ", flush=True)
 
 
@@ -105,54 +116,109 @@ def read_pip_settings(python: str) -> dict[str, str]:
 
 def build_uv_environment(python: str) -> dict[str, str]:
     """Return the environment variables for uv, with the settings of the pip of `python`."""
-    handed_on = {PIP_TO_UV[key]: value for key, value in read_pip_settings(python).items() if key in PIP_TO_UV}
-    return handed_on | dict(os.environ)
+    from_pip = {PIP_TO_UV[key]: value for key, value in read_pip_settings(python).items() if key in PIP_TO_UV}
+    return from_pip | dict(os.environ)
 
 
 class Installer:
-    """Installs packages into the environment of `python` with uv, or with pip if uv is not available or fails."""
+    """Installs packages into the environment of `python` with uv, or with pip if uv is not available or fails.
+
+    Every method raises StepError if pip fails too.
+    """
 
     def __init__(self, python: str = PYTHON) -> None:
         self.python = python
         self.uv_environment = build_uv_environment(python)
         self.wheel_folders = self.uv_environment.get("UV_FIND_LINKS", "").replace(",", " ").split()
-        try:
-            self.has_uv = False
-            self.install("fetching the installer uv", "--require-hashes", "-r", UV_LOCK)
-            self.has_uv = True
-        except StepError:
-            print("  uv is not available, so pip is used, which is slower")
+        self.has_uv = self._fetch_uv()
 
     def install(self, label: str, *arguments: str) -> None:
         """Install exactly the given packages, without dependencies."""
-        arguments = ("install", "--no-deps", *arguments)
         if self.has_uv:
-            # Python normally writes bytecode at the first import. If that is disabled, compile now, because otherwise
-            # every process would compile again.
-            compiled = ("--compile-bytecode",) if os.environ.get("PYTHONDONTWRITEBYTECODE") else ()
-            command = (self.python, "-m", "uv", "pip", *arguments, *compiled, "--python", self.python)
             try:
-                return run_step(f"{label} with uv", *command, environment=self.uv_environment)
+                self._install_with_uv(label, "--no-deps", *arguments)
             except StepError as error:
                 print(f"  uv failed, so pip is tried; uv's output:\n{error}")
-        return run_step(f"{label} with pip", self.python, "-m", "pip", *arguments)
+            else:
+                return
+
+        self._install_with_pip(label, "--no-deps", *arguments)
 
     def install_torch(self) -> None:
         """Install torch's CPU wheel if one is available, otherwise the ordinary wheel with its GPU libraries."""
-        # torchvision works only with the torch variant for which it was built
+        # torchvision works only with the torch variant for which it was built.
         versions = dict(re.findall(r"(?m)^(torch|torchvision)==(\S+)", (ROOT / TORCH_LOCK).read_text()))
-        version = versions["torch"]
-        wheels = [f"{name}=={number}+cpu" for name, number in versions.items()]
-        label = f"installing torch {version}"
-        source = find_cpu_wheel(version, self.wheel_folders)
+        label = f"installing torch {versions['torch']}"
+
+        source = find_cpu_wheel(versions["torch"], self.wheel_folders)
         if source:
+            wheels = [f"{name}=={version}+cpu" for name, version in versions.items()]
             try:
-                return self.install(f"{label} (CPU wheel)", *wheels, *source)
+                self.install(f"{label} (CPU wheel)", *wheels, *source)
             except StepError as error:
                 print(f"  the CPU wheel is not available, so the ordinary one is installed:\n{error}")
+            else:
+                return
+
         if sys.platform == "linux" and shutil.disk_usage(ROOT).free < ORDINARY_TORCH_BYTES:
             raise StepError(f"torch's ordinary wheel needs 7 GB of free disk space at {ROOT}; free some and try again.")
-        return self.install(f"{label} (ordinary wheel)", "--require-hashes", "-r", TORCH_LOCK)
+        self.install(f"{label} (ordinary wheel)", "--require-hashes", "-r", TORCH_LOCK)
+
+    def install_extras(self, label: str, extras: tuple[str, ...]) -> None:
+        """Install what FLoBC with these extras and the installed torch need, in the locked versions."""
+        if self.has_uv:
+            try:
+                self._install_extras_with_uv(label, extras)
+            except StepError as error:
+                print(f"  uv failed, so pip is tried; uv's output:\n{error}")
+            else:
+                return
+
+        # pip cannot take a project's requirements from pyproject.toml, so it installs the whole lock file.
+        self._install_with_pip(label, "--no-deps", "--require-hashes", "-r", MAIN_LOCK)
+
+    def _install_extras_with_uv(self, label: str, extras: tuple[str, ...]) -> None:
+        # Without the exclusion, uv would replace torch's CPU wheel by the locked one. But it also excludes what only
+        # torch needs, such as sympy, so those packages are taken from the wheel's own list.
+        locked = ("--constraint", MAIN_LOCK, "--excludes", TORCH_LOCK)
+        with tempfile.TemporaryDirectory() as folder:
+            torch_needs = Path(folder) / "torch-needs.in"
+            torch_needs.write_text("\n".join(read_torch_requirements(self.python)))
+
+            # uv checks hashes only if each line of a requirements file has an exact version.
+            pinned = str(torch_needs.with_suffix(".txt"))
+            self._run_uv("finding what torch needs", "compile", *locked, str(torch_needs), "--output-file", pinned)
+
+            wanted = ["-r", pinned, "-r", "pyproject.toml"] + [f"--extra={extra}" for extra in extras]
+            self._install_with_uv(label, "--require-hashes", *locked, *wanted)
+
+    def _fetch_uv(self) -> bool:
+        try:
+            self._install_with_pip("fetching the installer uv", "--no-deps", "--require-hashes", "-r", UV_LOCK)
+        except StepError:
+            print("  uv is not available, so pip is used, which is slower")
+            return False
+        return True
+
+    def _install_with_uv(self, label: str, *arguments: str) -> None:
+        # Python normally writes bytecode at the first import. If that is disabled, compile now, because otherwise
+        # every process would compile again.
+        if os.environ.get("PYTHONDONTWRITEBYTECODE"):
+            arguments = (*arguments, "--compile-bytecode")
+        self._run_uv(f"{label} with uv", "install", *arguments)
+
+    def _install_with_pip(self, label: str, *arguments: str) -> None:
+        run_step(f"{label} with pip", self.python, "-m", "pip", "install", *arguments)
+
+    def _run_uv(self, label: str, *arguments: str) -> None:
+        command = (self.python, "-m", "uv", "pip", *arguments, "--python", self.python)
+        run_step(label, *command, environment=self.uv_environment)
+
+
+def read_torch_requirements(python: str) -> list[str]:
+    """Return the requirements that the torch wheel in the environment of `python` lists."""
+    program = "from importlib.metadata import requires; print(*requires('torch'), sep='\\n')"
+    return subprocess.run([python, "-c", program], capture_output=True, text=True, check=True).stdout.splitlines()
 
 
 def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
@@ -161,12 +227,14 @@ def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
     for folder in folders:
         if list(Path(folder).glob(wheel)):
             return ["--no-index", "--find-links", folder]
+
     if sys.platform != "linux":
         return []  # on other systems the ordinary wheel is a CPU wheel
-    # ask in a separate process, because a DNS lookup has no time limit
+
+    # Ask in a separate process, because a DNS lookup has no time limit.
     probe = [BASE_PYTHON, "-c", f"import urllib.request as u; u.urlopen('{TORCH_CPU_INDEX}/torch/')"]
     try:
-        subprocess.run(probe, check=True, capture_output=True, timeout=TORCH_PATIENCE_S)
+        subprocess.run(probe, check=True, capture_output=True, timeout=TORCH_INDEX_TIMEOUT_S)
     except subprocess.SubprocessError:
         return []
     return ["--index-url", TORCH_CPU_INDEX]
@@ -175,10 +243,12 @@ def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
 def build() -> None:
     """Create a new `.venv` with what a user needs, and check that it works."""
     run_step("making the virtual environment", BASE_PYTHON, "-m", "venv", str(VENV))
+
     installer = Installer()
-    installer.install("installing the packages that FLoBC needs", "--require-hashes", "-r", USER_LOCK)
     installer.install_torch()
+    installer.install_extras("installing the packages that FLoBC needs", USER_EXTRAS)
     installer.install("installing flobc itself", "--no-build-isolation", "--editable", ".")
+
     # On a second core, a tiny run compiles the kernels that the first round of any run would otherwise wait for.
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor() as pool:
         run = ("run", "--task", "synthetic:parameters=64", "--rounds", "1", "--dir", f"{folder}/run")
@@ -193,6 +263,7 @@ def replace(digest: str) -> None:
         shutil.rmtree(OLD_VENV, ignore_errors=True)
         VENV.rename(OLD_VENV)
     shutil.rmtree(VENV, ignore_errors=True)
+
     try:
         build()
     except BaseException:
@@ -200,6 +271,7 @@ def replace(digest: str) -> None:
         if OLD_VENV.exists():
             OLD_VENV.rename(VENV)
         raise
+
     (VENV / USER_READY).write_text(digest)
     shutil.rmtree(OLD_VENV, ignore_errors=True)
 
@@ -220,15 +292,6 @@ def add_tools(digest: str) -> None:
     (VENV / READY).write_text(digest)
 
 
-def print_missing_servers() -> None:
-    """Say what to install for tests that need real servers."""
-    if not any(map(shutil.which, ("redis-server", "valkey-server"))) and not os.environ.get("FLOBC_TEST_REDIS"):
-        print(
-            "  redis-server is not installed, so tests with a real Redis may be skipped; install it with "
-            "(Debian, Ubuntu): sudo apt install redis-server"
-        )
-
-
 def main(arguments: list[str]) -> None:
     """Carry out the stages that are not up to date."""
     if not importlib.util.find_spec("ensurepip") or not importlib.util.find_spec("venv"):
@@ -236,8 +299,12 @@ def main(arguments: list[str]) -> None:
             f"FLoBC keeps its packages in a virtual environment, and {sys.executable} lacks the modules that "
             "create one; install them (Debian, Ubuntu: sudo apt install python3-venv) and try again."
         )
+
+    stages = {USER_READY: replace}
+    if "--user" not in arguments:
+        stages[READY] = add_tools
+
     digest = compute_digest()
-    stages = {USER_READY: replace} if "--user" in arguments else {USER_READY: replace, READY: add_tools}
     started = time.monotonic()
     try:
         for marker, stage in stages.items():
@@ -250,9 +317,9 @@ def main(arguments: list[str]) -> None:
         raise SystemExit(f"The set-up failed:\n{error}\nFix this and run it again.") from None
     except KeyboardInterrupt:
         raise SystemExit("\nThe set-up was interrupted; the next run starts it again.") from None
+
     if READY in stages:
         print("FLoBC and its tools are set up in .venv")
-        print_missing_servers()
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ def share_packages(python: str) -> None:
 
 
 def build(directory: Path) -> None:
-    """Create the environment in `directory`. Raises StepError if a command fails."""
+    """Create the environment in `directory`."""
     python = str(directory / "bin" / "python")
     run_step("making the virtual environment", sys.executable, "-m", "venv", str(directory))
     share_packages(python)

@@ -20,7 +20,7 @@ LEFT_OUT = {"dev", "flower"}
 
 
 def run_uv(label: str, *arguments: str | Path) -> None:
-    """Run uv with the user's settings for pip. Raises StepError."""
+    """Run uv with the user's settings for pip."""
     run_step(label, sys.executable, "-m", "uv", *map(str, arguments), environment=build_uv_environment(sys.executable))
 
 

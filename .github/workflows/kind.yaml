@@ -10,6 +10,7 @@ on:
       - flobc/adapters/kubernetes/**
       - flobc/ops/k8s_jobs/**
       - k8s/**
+      - pyproject.toml
       - requirements/**
       - services/**
       - skaffold.yaml

@@ -19,8 +19,8 @@ from flobc.cli.main import main
 from flobc.errors import MissingExtraError
 from flobc.extras import EXTRAS, explaining_missing_extras, require_extras
 from flobc.version import __version__
+from tests.support.packages import IMAGE_EXTRAS
 from tests.support.small_chain import build_chain
-from tools.lock import PARTS
 
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -72,7 +72,7 @@ def test_each_program_starts_without_torch_and_tells_its_settings(role: str, tmp
     """The validator's process that talks to others does not load torch either."""
     assert PROJECT["scripts"][f"flobc-{role}"] == f"flobc_{role}.__main__:main"
     program = f"import runpy; sys.argv[1:] = ['--help']; runpy.run_module('flobc_{role}', run_name='__main__')"
-    run = run_with(PARTS.get(f"{role}.txt", ("services",)), program, tmp_path)
+    run = run_with(IMAGE_EXTRAS.get(role, ("services",)), program, tmp_path)
     assert run.returncode == 0, run.stderr
     assert run.stdout.startswith(f"usage: flobc-{role}")
     table = re.findall(r"^\| `(FLOBC_\w+)` \|", (ROOT / "services" / role / "README.md").read_text(), re.MULTILINE)
@@ -97,7 +97,7 @@ import flobc.cli.commands.ops.genesis, flobc.cli.commands.ops.member, flobc.cli.
 assert flobc.cli.main.main(["ops", "member", "keygen", "key"]) == 0
 sys.exit(flobc.cli.main.main(["chain", "archive", "chain", "--out", "archive"]))
 """
-    run = run_with(PARTS["ledger.txt"], program, tmp_path)
+    run = run_with(IMAGE_EXTRAS["ledger"], program, tmp_path)
     assert run.returncode == 0, run.stderr
     assert [path.name for path in (tmp_path / "archive").iterdir()] == ["00000001-00000003.flobc.zip"]
 

@@ -8,34 +8,29 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.packages import IMAGE_EXTRAS, list_packages
+
 ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = ROOT / "services" / "Dockerfile"
 
 
-def read_pins(name: str) -> dict[str, str]:
-    """Each requirement with its hashes, by the line it begins with."""
-    text = (ROOT / "requirements" / f"{name}.txt").read_text()
-    blocks = re.split(r"(?m)^(?=[a-z])", text)[1:]
-    return {block.splitlines()[0]: block for block in blocks}
+@pytest.mark.parametrize("image", ["learner", "ledger", "explorer", "site"])
+def test_every_package_of_an_image_is_locked(image: str) -> None:
+    locks = "".join((ROOT / "requirements" / name).read_text() for name in ("lock.txt", "torch.txt"))
+    locked = set(re.findall(r"(?m)^([\w.-]+)==", locks))
+    assert list_packages(IMAGE_EXTRAS[image]) <= locked
 
 
-@pytest.mark.parametrize("part", ["learner", "ledger", "explorer", "site"])
-def test_an_image_s_lock_file_is_a_part_of_the_whole(part: str) -> None:
-    whole, pins = read_pins("lock"), read_pins(part)
-    assert pins
-    assert all(whole[first] == block for first, block in pins.items())
-
-
-@pytest.mark.parametrize("part", ["ledger", "explorer"])
-def test_an_image_without_torch_has_the_clients_of_servers_and_nothing_for_learning(part: str) -> None:
-    names = {first.partition("==")[0] for first in read_pins(part)}
-    assert names.isdisjoint({"torch", "triton", "scikit-learn", "scipy"})
-    assert {"grpcio", "kafka-python", "redis"} <= names
+@pytest.mark.parametrize("image", ["ledger", "explorer"])
+def test_an_image_without_torch_has_the_clients_of_servers_and_nothing_for_learning(image: str) -> None:
+    packages = list_packages(IMAGE_EXTRAS[image])
+    assert packages.isdisjoint({"torch", "triton", "scikit-learn", "scipy"})
+    assert {"grpcio", "kafka-python", "redis"} <= packages
 
 
 def test_the_builder_gets_every_file_that_an_image_copies() -> None:
     ignored = (ROOT / ".dockerignore").read_text().splitlines()
-    sources = re.findall(r"(?m)^COPY (?!--from)(\S+)", DOCKERFILE.read_text())
+    sources = " ".join(re.findall(r"(?m)^COPY (?!--from)(.+) \S+$", DOCKERFILE.read_text())).split()
     assert sources
     for source in sources:
         assert (ROOT / source).exists(), source
@@ -43,8 +38,12 @@ def test_the_builder_gets_every_file_that_an_image_copies() -> None:
 
 
 def test_a_site_s_image_has_the_packages_of_each_program() -> None:
-    assert read_pins("site").keys() >= read_pins("learner").keys() | read_pins("explorer").keys()
-    assert any(first.startswith("kubernetes==") for first in read_pins("site"))
+    assert set(IMAGE_EXTRAS["site"]) >= {*IMAGE_EXTRAS["learner"], *IMAGE_EXTRAS["explorer"]}
+
+
+@pytest.mark.parametrize("image", ["learner", "ledger", "site"])
+def test_an_image_in_which_the_charts_run_jobs_has_the_kubernetes_client(image: str) -> None:
+    assert "kubernetes" in list_packages(IMAGE_EXTRAS[image])
 
 
 def test_hadolint_has_nothing_to_say() -> None:

@@ -1,13 +1,14 @@
 """The tools in tools/ find what they are there to find."""
 
 import importlib.util
-import re
 import subprocess
 import sys
 from pathlib import Path
 from types import ModuleType
 
 import pytest
+
+from tests.support.packages import list_packages
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -59,13 +60,12 @@ def test_ordinary_words_are_not_found(words: str) -> None:
     assert list(check_text.find_words(words)) == []
 
 
-def test_resolution_is_cut_by_what_needs_it() -> None:
-    """Hashes follow their requirement, and nothing is lost or doubled."""
+def test_the_resolution_is_split_by_how_packages_are_installed() -> None:
     numpy, cublas, torch, uv = (
         f"{name}==1 \\\n    --hash=sha256:00\n" for name in ("numpy", "nvidia-cublas", "torch", "uv")
     )
-    texts = {name: text.removeprefix(lock.HEADER) for name, text in lock.split(numpy + cublas + torch + uv).items()}
-    assert texts == {"lock.txt": numpy, "uv.txt": uv, "torch.txt": cublas + torch}
+    files = lock.split([numpy, cublas, torch, uv])
+    assert files == {"lock.txt": [numpy], "uv.txt": [uv], "torch.txt": [cublas, torch]}
 
 
 def test_every_locked_package_has_hashes_and_no_address() -> None:
@@ -106,14 +106,10 @@ def test_failed_setup_puts_the_working_environment_back(project: Path, monkeypat
     assert not (project / ".venv.old").exists()
 
 
-def read_pins(name: str) -> dict[str, str]:
-    return dict(re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / "requirements" / name).read_text()))
-
-
-def test_a_user_gets_no_tools_and_the_tools_replace_none_of_a_user_s_packages() -> None:
-    user = read_pins("user.txt")
-    assert user.items() <= read_pins("lock.txt").items()
-    assert not {"pytest", "helm-python-sdk", "playwright", "ruff", "mypy", "transformers"} & user.keys()
+def test_a_user_gets_no_tools() -> None:
+    packages = list_packages(setup.USER_EXTRAS)
+    assert {"torch", "kafka-python", "matplotlib"} <= packages
+    assert packages.isdisjoint({"pytest", "helm-python-sdk", "playwright", "ruff", "mypy", "transformers"})
 
 
 @pytest.mark.parametrize(("stop", "is_usable"), [(setup.StepError, True), (KeyboardInterrupt, False)])
@@ -159,18 +155,3 @@ def test_missing_venv_module_is_said_with_the_remedy(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(setup.importlib.util, "find_spec", lambda name: None)
     with pytest.raises(SystemExit, match="apt install python3-venv"):
         setup.main([])
-
-
-@pytest.mark.parametrize("program", ["redis-server", "valkey-server", None])
-def test_setup_says_what_to_install_for_tests_with_servers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], program: str | None
-) -> None:
-    """One line with the command when there is no server; silence when there is one."""
-    monkeypatch.delenv("FLOBC_TEST_REDIS", raising=False)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    if program:
-        (tmp_path / program).touch(mode=0o755)
-    setup.print_missing_servers()
-    lines = capsys.readouterr().out.splitlines()
-    assert len(lines) == (program is None)
-    assert all("sudo apt install redis-server" in line for line in lines)
