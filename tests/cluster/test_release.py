@@ -146,8 +146,10 @@ def test_a_node_that_loses_all_its_pods_at_once_is_no_loss(release: Release) -> 
 
 
 def test_no_update_was_lost_or_decided_twice(release: Release, counting: Counting) -> None:
-    """ROUND-12, through scaling, killing and draining: each whole update of the topic is decided in one block, or its
-    trainer had a newer one used (ROUND-3), or it came too late (SYNC-11), or may still be decided.
+    """ROUND-12 holds through scaling, killing and draining.
+
+    Each complete update of the topic is decided in one block, or its trainer had a newer one used (ROUND-3), or it came
+    too late (SYNC-11), or may still be decided.
     """
     actual = counting.check("updates after scaling, killing and draining")
     assert actual["decided"] >= actual["height"]

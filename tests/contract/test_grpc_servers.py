@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 import threading
@@ -35,6 +34,7 @@ from tests.support.certificates import build_authority, build_tls
 from tests.support.dialogue import digest
 from tests.support.light import verify_headers
 from tests.support.payloads import build_payload
+from tests.support.programs import find_program
 from tests.support.served_chain import SIZE, Flaky, ServedChain, drop_body
 from tests.support.waiting import PATIENCE_S, start, wait_until
 
@@ -295,8 +295,7 @@ def test_reflection_lists_the_services(ledger: str, blobs: str) -> None:
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if shutil.which("openssl") is None:
-        pytest.skip("needs the openssl program")
+    find_program("openssl")
     return build_authority(tmp_path_factory.mktemp("tls") / "ca")
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import closing
@@ -182,7 +181,7 @@ def test_a_server_without_an_aof_is_durable_by_a_replica(
     client.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
     port = find_free_port()
     options = ("--port", port, "--bind", "127.0.0.1", "--dir", tmp_path, "--replicaof", "127.0.0.1", get_port(server))
-    with serving(tmp_path, port, find_program("redis-server", "valkey-server"), *options):
+    with serving(tmp_path, port, find_program("redis-server"), *options):
         wait_until(lambda: client.get_info()["connected_slaves"] == 1)
         (result,) = check_redis_settings(client)
         assert (result.level, result.message) == ("ok", "writable, durable by 1 replica, maxmemory-policy volatile-lru")
@@ -204,9 +203,7 @@ def test_a_replica_is_named_as_such(client: RedisClient) -> None:
     ("options", "words"), [(["--cluster-enabled", "yes"], "cluster mode"), (["--sentinel"], "Sentinel")]
 )
 def test_invalid_kind_of_server(options: list[str], words: str, tmp_path: Path) -> None:
-    program = shutil.which("redis-server") or shutil.which("valkey-server")
-    if program is None:
-        pytest.skip("there is no redis-server on this machine")
+    program = find_program("redis-server")
     port = find_free_port("127.0.0.1")
     (tmp_path / "redis.conf").write_text(f"port {port}\nbind 127.0.0.1\ndir {tmp_path}\n")
     bus = ["--cluster-port", str(find_free_port("127.0.0.1"))] if "--cluster-enabled" in options else []

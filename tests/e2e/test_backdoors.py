@@ -8,13 +8,14 @@ from flobc import UsageError, run
 from flobc.learning.data.mnist_files import find_image_set
 from flobc.learning.tasks.fashion_variants import small
 from flobc.research.attacks.poisoning import Backdoor
+from tests.support.programs import describe_missing
 from tests.support.trigger_task import task
 
 WHITE = 2.23
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
+@pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason=describe_missing("Fashion-MNIST"))
 def test_two_of_ten_trainers_plant_no_backdoor_among_sites_that_differ():
     """AGG-37"""
     sites = {"task": small, "trainers": 10, "validators": 4, "partition": "dirichlet:0.5", "seed": 1}

@@ -29,6 +29,7 @@ from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.research.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from tests.support.embedded import Simulation, build_settings
+from tests.support.programs import describe_missing
 from tests.support.simulations import simulate_text
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
@@ -314,7 +315,7 @@ def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_goes_on(tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
+@pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason=describe_missing("Fashion-MNIST"))
 def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_start() -> None:
     """JOINT-3: a validator's training of the round's model alone would continue their direction for ever."""
     attack = "adaptive:direction=reverse,harm=2,cover=0,hide=1.5,weight=0.4,claim=10@0.3"

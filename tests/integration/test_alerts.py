@@ -27,7 +27,8 @@ from tests.support.certificates import build_authority, build_tls
 from tests.support.faults import FaultySystem, faulty_system
 from tests.support.garbage import build_flood, inject
 from tests.support.moody_task import MOODS, in_mood, task
-from tests.support.prometheus import Prometheus, find_program, running_prometheus, write_hastened
+from tests.support.programs import find_program
+from tests.support.prometheus import Prometheus, running_prometheus, write_hastened
 
 PATIENCE_S = 600.0
 """Some alerts need the trend of several minutes."""

@@ -31,7 +31,8 @@ from flobc.protocol.messages import UpdateHeader, sign
 from tests.support.certificates import build_authority, build_tls
 from tests.support.chart import CHART
 from tests.support.dashboards import DASHBOARDS, load_panels
-from tests.support.prometheus import Prometheus, find_program, running_prometheus, write_hastened
+from tests.support.programs import find_program
+from tests.support.prometheus import Prometheus, running_prometheus, write_hastened
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
 from tests.support.topics import append_all
 

@@ -56,7 +56,7 @@ class Replicated:
 
 @pytest.fixture
 def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Replicated]:
-    program = find_program("redis-server", "valkey-server")
+    program = find_program("redis-server")
     master_port, replica_port, *sentinel_ports = (find_free_port() for _ in range(5))
     (tmp_path / "password").write_text(PASSWORD)
     monkeypatch.setenv("FLOBC_REDIS_SENTINEL_PASSWORD_FILE", str(tmp_path / "password"))

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, sync_playwright
 
-NAMES = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
-"""The first is the same engine without the browser's own windows, which cost more than most pages."""
+from tests.support.programs import find_program
+
 ARGUMENTS = [
     "--headless",
     "--no-sandbox",
@@ -27,16 +25,10 @@ DESK = {"width": 1100, "height": 900}
 SERIOUS = ("serious", "critical")
 
 
-def find_chromium() -> str | None:
-    return next((path for name in NAMES if (path := shutil.which(name)) is not None), None)
-
-
 @contextmanager
 def open_browser() -> Iterator[Browser]:
     """A browser for tests; skips where there is none."""
-    path = find_chromium()
-    if path is None:
-        pytest.skip("There is no Chromium on the PATH; install it (Debian, Ubuntu: sudo apt install chromium).")
+    path = find_program("chromium-headless-shell")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=path, args=ARGUMENTS)
         try:

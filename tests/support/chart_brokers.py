@@ -19,7 +19,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import fetch_jars, read_java_version
 from flobc.ops.polling import wait_until
 from tests.support.chart import find, get_environment, get_pod, render
-from tests.support.programs import share_kafka_classes
+from tests.support.programs import describe_missing, share_kafka_classes
 
 PATIENCE_S = 180
 _NETWORK = "127.0.1.1"
@@ -35,7 +35,7 @@ class ChartBrokers:
 
     def __init__(self, folder: Path, replicas: int) -> None:
         if read_java_version() < 17:
-            pytest.skip("The chart's brokers need Java 17 on this machine.")
+            pytest.skip(describe_missing("Java 17 with Maven"))
         share_kafka_classes()
         self._folder = folder
         self._port = find_free_port()

@@ -259,7 +259,7 @@ def _start_redis(stack: ExitStack, folder: Path, host: str, password: str, maste
         *([f"replicaof {master.replace(':', ' ')}"] if master else []),
     ]
     (folder / "redis.conf").write_text("\n".join([*lines, ""]))
-    process = _start(stack, folder, [find_program("redis-server", "valkey-server"), str(folder / "redis.conf")])
+    process = _start(stack, folder, [find_program("redis-server"), str(folder / "redis.conf")])
     process.wait_until(lambda: is_port_open(host, port), _START_S)
     if master:
         with redis.Redis(host, port, password=password) as client:

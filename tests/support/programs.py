@@ -16,22 +16,45 @@ import pytest
 from flobc.adapters.detached_processes import DetachedProcess, ask, is_port_open
 from flobc.ops.local.kafka import fetch_jars, read_java_version, start_kafka
 
+DEBIAN_PACKAGES = {
+    "Fashion-MNIST": "dataset-fashion-mnist",
+    "Java 17 with Maven": "default-jdk-headless maven",
+    "bwrap": "bubblewrap",
+    "chromium-headless-shell": "chromium-headless-shell",
+    "haproxy": "haproxy",
+    "javac": "default-jdk-headless",
+    "openssl": "openssl",
+    "prometheus": "prometheus",
+    "promtool": "prometheus",
+    "redis-server": "redis-server",
+    "tinyproxy": "tinyproxy-bin",
+}
+SUBSTITUTES = {
+    # The headless shell is the same engine without the browser's own windows, which cost more than most pages.
+    "chromium-headless-shell": ("chromium", "chromium-browser", "google-chrome"),
+    "redis-server": ("valkey-server",),
+}
 _START_S = 30
 _ARCHIVE_S = 120
 
 
-def find_program(*names: str) -> str:
-    """The first of these programs that is installed; without any, the test is skipped."""
+def find_program(name: str) -> str:
+    """Return the path of a program or of its substitute. Skip the test if neither is installed."""
     path = f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin"
-    program = next(filter(None, (shutil.which(name, path=path) for name in names)), None)
-    if program is None:
-        pytest.skip(f"There is no {' or '.join(names)} on the PATH.")
-    return program
+    for candidate in (name, *SUBSTITUTES.get(name, ())):
+        if program := shutil.which(candidate, path=path):
+            return program
+    pytest.skip(describe_missing(name))
+
+
+def describe_missing(name: str) -> str:
+    """Return the reason for a skip. It is the same for all tests, so that the run's summary has it once."""
+    return f"{name} is not installed (Debian, Ubuntu: sudo apt install {DEBIAN_PACKAGES[name]})"
 
 
 def require_redis() -> None:
     """Skip the test on a machine without Redis."""
-    find_program("redis-server", "valkey-server")
+    find_program("redis-server")
 
 
 def require_kafka(*, in_container: bool = True) -> None:
@@ -42,7 +65,7 @@ def require_kafka(*, in_container: bool = True) -> None:
     elif _has_java_and_maven():
         share_kafka_classes()
     else:
-        pytest.skip("Kafka needs a running Docker engine, or Java 17 and Maven.")
+        pytest.skip(describe_missing("Java 17 with Maven") + "; a running Docker engine can replace it")
 
 
 @functools.cache

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 import time
 import urllib.parse
@@ -21,6 +20,7 @@ import yaml
 from flobc.adapters.detached_processes import DetachedProcess, is_port_open
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.ops.local.free_ports import find_free_port
+from tests.support.programs import find_program
 
 HOST = "127.0.0.1"
 START_S = 60.0
@@ -34,14 +34,6 @@ FEWER = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag
 RESTARTS_RANGE = "[30m]"
 """This range stays, because a busy machine cannot start a service four times in a thirtieth of it."""
 SECONDS = {"s": 1, "m": 60, "h": 3600}
-
-
-def find_program(name: str) -> str:
-    """The path of ``prometheus`` or ``promtool``; where there is none the test is skipped."""
-    program = shutil.which(name)
-    if program is None:
-        pytest.skip(f"There is no {name} here: install it (Debian, Ubuntu: sudo apt install prometheus) and try again.")
-    return program
 
 
 def run_promtool(*arguments: str) -> str:

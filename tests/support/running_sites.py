@@ -33,7 +33,8 @@ _PORTS = (12_000, 20_000)
 
 def require_programs() -> None:
     """Skip the test on a machine that cannot run a site with a sandbox."""
-    find_program("redis-server", "valkey-server")
+    find_program("redis-server")
+    find_program("bwrap")
     if problem := find_sandbox_problem():
         pytest.skip(problem)
 

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import secrets
-import shutil
 from dataclasses import dataclass, replace
 from pathlib import Path
-
-import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.grpc import TlsSettings
@@ -16,6 +13,7 @@ from flobc.adapters.redis.settings import RedisSettings
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from tests.support.certificates import build_tls
+from tests.support.programs import find_program
 
 RULES = Path(__file__).resolve().parents[2] / "docs" / "operate" / "security" / "redis.acl"
 _START_S = 30.0
@@ -48,9 +46,7 @@ class SecureRedis:
 
 def start_secure_redis(directory: Path, ca: Path) -> SecureRedis:
     """Start a server; skips where there is none, or none that knows TLS."""
-    program = shutil.which("redis-server") or shutil.which("valkey-server")
-    if program is None:
-        pytest.skip("There is no redis-server or valkey-server on the PATH.")
+    program = find_program("redis-server")
     directory.mkdir()
     passwords = {user: secrets.token_hex(8) for user in ("admin", "ledger", "operator")}
     rules = RULES.read_text()

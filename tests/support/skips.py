@@ -1,13 +1,24 @@
-"""The pytest option ``--allowed-skips``: the run fails if it skips a test that the given file does not list."""
+"""Skipped tests are never silent.
+
+Each run ends with one line for each reason. With the option ``--allowed-skips``, the run fails if it skips a test that
+the given file does not list.
+"""
 
 from __future__ import annotations
 
 import tomllib
+from collections import Counter
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
+
+
+def get_reason(report: pytest.CollectReport | pytest.TestReport) -> str:
+    # pytest gives the file, the line and the reason; after the way from a worker process, they can be a list.
+    reason = report.longrepr[2] if isinstance(report.longrepr, tuple | list) else report.longrepr
+    return str(reason).removeprefix("Skipped: ")
 
 
 @dataclass(frozen=True)
@@ -39,8 +50,7 @@ class SkipCheck:
     def _check(self, report: pytest.CollectReport | pytest.TestReport) -> None:
         if not report.skipped or hasattr(report, "wasxfail"):
             return
-        message = str(report.longrepr[2] if isinstance(report.longrepr, tuple | list) else report.longrepr)
-        message = message.removeprefix("Skipped: ")
+        message = get_reason(report)
         if not any(entry.covers(report.nodeid, message) for entry in self._allowed):
             self._unlisted[report.nodeid] = message
 
@@ -54,6 +64,12 @@ class SkipCheck:
             for test, message in sorted(self._unlisted.items()):
                 terminalreporter.line(f"{test}: {message}")
             terminalreporter.line("Install what these tests need, or list them with a reason.")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    reasons = Counter(get_reason(report) for report in terminalreporter.stats.get("skipped", []))
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"{count} skipped: {reason}")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -15,6 +15,7 @@ from flobc.adapters.redis.settings import RedisSettings
 from flobc.ops.local.free_ports import find_free_port
 from flobc.runtime.disk_usage import measure_redis
 from tests.support.chart import Item, find, get_pod, list_names, render, render_example, render_files, yaml
+from tests.support.programs import describe_missing
 from tests.support.prometheus import run_promtool
 from tests.support.waiting import wait_until
 
@@ -108,9 +109,9 @@ def test_the_notes_say_how_to_open_grafana_and_prometheus() -> None:
 
 def test_the_bundled_redis_tells_its_limit_to_dashboards_and_alerts(tmp_path: Path) -> None:
     """Without a limit, nobody can say when it is full."""
-    program, port = shutil.which("redis-server"), find_free_port("127.0.0.1")
-    if program is None:
-        pytest.skip("There is no redis-server on the PATH.")
+    if shutil.which("redis-server") is None:  # the chart's command names it, so Valkey is no substitute
+        pytest.skip(describe_missing("redis-server"))
+    port = find_free_port("127.0.0.1")
     (container,) = get_pod(render({}), "r1-flobc-redis")["containers"]
     command = " ".join(container["command"][2].split()).replace("--dir /data", f"--dir {tmp_path} --port {port}")
     server = subprocess.Popen(["sh", "-c", command], env={**os.environ, "MEMORY_BYTES": str(MEMORY_BYTES)})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,13 +14,13 @@ from flobc.cli.main import EXIT_USAGE, main
 from flobc.errors import UsageError
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from tests.support.certificates import build_authority, build_tls
+from tests.support.programs import find_program
 from tests.support.served_chain import ServedChain
 
 
 @pytest.fixture
 def files(tmp_path: Path) -> TlsSettings:
-    if shutil.which("openssl") is None:
-        pytest.skip("needs the openssl program")
+    find_program("openssl")
     return build_tls(build_authority(tmp_path / "ca"), "localhost")
 
 

@@ -38,6 +38,10 @@ def test_each_unlisted_skip_is_printed_and_fails(
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert [line for line in done.stdout.splitlines() if line.startswith("test_")] == unlisted
     assert done.returncode == bool(unlisted), done.stdout + done.stderr
+    assert [line for line in sorted(done.stdout.splitlines()) if "skipped: " in line] == [
+        "1 skipped: no GPU",
+        "1 skipped: no package",
+    ]
 
 
 def test_no_error_becomes_a_skip() -> None:

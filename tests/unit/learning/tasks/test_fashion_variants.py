@@ -16,10 +16,13 @@ from flobc.learning.task_api.task import DataSource, Splits
 from flobc.learning.tasks import get_task
 from flobc.learning.tasks.fashion_variants import build_lenet, build_small_cnn
 from flobc.preparation.data_shards import build_shards
+from tests.support.programs import describe_missing
 from tests.support.settings import make_settings
 from tests.unit.learning.data.test_data import pack_idx
 
-needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
+needs_images = pytest.mark.skipif(
+    find_image_set("fashion-mnist", None) is None, reason=describe_missing("Fashion-MNIST")
+)
 
 
 @pytest.fixture(scope="module")
