@@ -17,7 +17,7 @@ from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.ops.k8s_jobs import reconfiguration as jobs
-from flobc.ops.k8s_jobs.api_client import NamespaceClient
+from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.protocol.blocks import Block
 from flobc.runtime.health_issues import read_health_issues
 from tests.support.browser import open_browser, open_page
@@ -148,7 +148,7 @@ def test_the_charts_jobs_make_the_chain_follow_the_values(system: WholeSystem, m
             monkeypatch.setenv(name, value)
         monkeypatch.setenv("VALUES", build_job_values({"ratio": f"1:{VALIDATORS + 2}"}))
         annotations = {"flobc/options": " ".join(build_options(VALIDATORS)), "flobc/first-options": "--trainers 3"}
-        NamespaceClient().annotate("chain", annotations | {"flobc/fixed": '{"chain.seed": "0"}'})
+        open_namespace().annotate("chain", annotations | {"flobc/fixed": '{"chain.seed": "0"}'})
 
         jobs.approve_values(build_options(VALIDATORS + 2))  # their pods never start
         assert len(api.get_entries("secrets", "keys")) == VALIDATORS + 2

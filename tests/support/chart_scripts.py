@@ -27,6 +27,7 @@ class Api:
         self.objects: dict[str, dict[str, Any]] = {}
         self.refuses: set[str] = set()
         self.patches: dict[str, tuple[str | None, dict[str, Any]]] = {}
+        self.requests: list[tuple[str, str | None]] = []  # the path with its query, and the header Authorization
         self.half: dict[str, dict[str, Any]] = {}
         self.said = ""
         api = self
@@ -54,6 +55,7 @@ class Api:
                 self._answer(200, {})
 
             def _answer(self, code: int, body: dict[str, Any]) -> None:
+                api.requests.append((self.path, self.headers["Authorization"]))
                 data = json.dumps(body).encode()
                 self.send_response(code)
                 self.send_header("Content-Length", str(len(data)))

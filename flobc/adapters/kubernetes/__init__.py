@@ -1,4 +1,4 @@
-"""Scales and measures a Helm release, connects to its pods, and runs a site's studies, through the Kubernetes API."""
+"""The Kubernetes API: scale and measure a release, reach its pods, store its Jobs' objects, run a site's studies."""
 
 from flobc.adapters.kubernetes.client import Cluster, PodForward, connect
 from flobc.adapters.kubernetes.release import Release

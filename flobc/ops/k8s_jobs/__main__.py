@@ -23,15 +23,16 @@ from flobc.errors import FlobcError, TransientError
 JOBS = {
     "publish-genesis": "genesis:publish_genesis",
     "check-genesis": "upgrade_check:check_genesis",
-    "build-first-model": "genesis:build_first_model",
+    "build-first-model": "first_model:build_first_model",
     "create-keys": "keys:create_keys",
     "approve-values": "reconfiguration:approve_values",
     "await-values": "reconfiguration:await_values",
-    "set-scale": "api_client:set_scale",
+    "set-scale": "scale:set_scale",
     "try-servers": "helm_tests:try_servers",
     "verify-chain": "helm_tests:verify_served_chain",
 }
-"""Only the Job's own module is imported, because a ledger's image has fewer packages than a validator's."""
+"""Only the Job's own module is imported, because a ledger's image has fewer packages than a validator's, and because
+the Kubernetes library takes a second and 72 MB to import."""
 
 
 def main(arguments: Sequence[str]) -> int:

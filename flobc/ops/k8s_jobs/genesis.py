@@ -19,26 +19,19 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
-from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.genesis_file import load_genesis_file
+from flobc.adapters.kubernetes.namespace import RETRY_S, NamespaceClient, StoredObject
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.config.directories import get_data_directory
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.config.value_types import SHARD_SIZES
 from flobc.errors import TransientError, UsageError
 from flobc.learning.data.partitioning import BY_SITE
-from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
-from flobc.learning.task_api.model_digest import compute_model_digest
-from flobc.learning.tasks.registry import get_agreed_task
 from flobc.learning.user_code.task_code import validate_same_code
-from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient, StoredObject
+from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.data_division import divide_data
 from flobc.ops.k8s_jobs.release_values import FIXED, ReleaseValues, read_release_values
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
 from flobc.ops.release_data import DIVISION, read_division
-from flobc.preparation.data_shards import find_source
-from flobc.preparation.genesis_builder import compute_first_model
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
@@ -60,7 +53,7 @@ def publish_genesis(options: Sequence[str]) -> None:
     Raises:
         FlobcError: If the values are refused, or Kubernetes fails.
     """
-    client = NamespaceClient()
+    client = open_namespace(_read_labels())
     values = read_release_values()
     chain = client.find("configmaps", os.environ["CHAIN"])
     if chain is not None:
@@ -70,6 +63,12 @@ def publish_genesis(options: Sequence[str]) -> None:
     _require_provided(client)
     with tempfile.TemporaryDirectory() as folder:
         _create(client, options, values, Path(folder))
+
+
+def _read_labels() -> dict[str, str]:
+    labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
+    common: dict[str, str] = json.loads(os.environ.get("COMMON_LABELS", "{}"))
+    return labels | common
 
 
 def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: ReleaseValues) -> None:
@@ -212,28 +211,6 @@ def _require_provided(client: NamespaceClient) -> None:
         raise TransientError(
             f"The values name Secrets that do not exist yet: {', '.join(missing)}; create them.", RETRY_S
         )
-
-
-def build_first_model(arguments: Sequence[str]) -> None:
-    """Compute a chain's first model again, as its creator did. The arguments are GENESIS, FOLDER and SEED.
-
-    Every validator does this, because a model is too large for a ConfigMap. **Raises** UsageError if this machine
-    computes another model.
-    """
-    genesis = load_genesis_file(Path(arguments[0]))
-    models = FileModels(Path(arguments[1]))
-    if models.get(genesis.initial_model) is not None:
-        return
-    task = get_agreed_task(genesis.task, genesis.code)
-    if has_capability(task, DataDependentTask):
-        task.describe_with(find_source(get_data_directory(), int(arguments[2])))
-    first = compute_first_model(task, genesis.model, int(arguments[2]))
-    if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
-        raise UsageError(
-            f"With the seed {arguments[2]}, this machine computes another first model than the chain's; correct "
-            "chain.seed, or run validators on machines with the processor type on which the chain was created."
-        )
-    models.put(genesis.initial_model, first)
 
 
 def create_chain(root: Path, options: Sequence[str]) -> None:

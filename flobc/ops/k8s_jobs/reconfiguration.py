@@ -24,12 +24,13 @@ from pathlib import Path
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
+from flobc.adapters.kubernetes.namespace import NamespaceClient
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wait_for_plan
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
 from flobc.learning.task_api.train_settings import decode_budget, decode_train_settings
-from flobc.ops.k8s_jobs.api_client import NamespaceClient
+from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.genesis import FIRST_OPTIONS, OPTIONS, ROUNDS, create_chain, require_keys, write_private
 from flobc.ops.k8s_jobs.release_values import read_release_values
 from flobc.ops.polling import wait_until
@@ -59,10 +60,10 @@ def approve_values(options: Sequence[str]) -> None:
     If validators leave, return only when they have left, because their pods are deleted next. **Raises** UsageError if
     the change is not possible; then the chain is as before. **Raises** TransientError.
     """
-    client = NamespaceClient()
+    client = open_namespace()
     _approve(client, options)
     for name, count in json.loads(os.environ.get("SCALE_DOWN", "{}")).items():
-        if client.get_replicas(f"statefulsets/{name}") > count:
+        if client.get_replicas(name) > count:
             client.set_replicas(f"statefulsets/{name}", count)
 
 
@@ -157,7 +158,7 @@ def await_values(options: Sequence[str]) -> None:
 
     **Raises** UsageError if the validators approved another plan meanwhile, or do not approve this one.
     """
-    client = NamespaceClient()
+    client = open_namespace()
     _wait_for_approval(client, " ".join(options))
     client.annotate(os.environ["CHAIN"], {ROUNDS: os.environ["ROUNDS"]})
     chain = client.get("configmaps", os.environ["CHAIN"])

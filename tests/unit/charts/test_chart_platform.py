@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.ops.k8s_jobs.api_client import KEEP
+from flobc.adapters.kubernetes.namespace import KEEP
 from tests.support import argo
 from tests.support.chart import (
     CHART,

@@ -236,7 +236,7 @@ def test_invalid_request_for_sizes(line, words, tmp_path, capsys, monkeypatch):
 def test_invalid_upgrade_of_a_release_that_changes_an_agreement(flag: str, monkeypatch: pytest.MonkeyPatch):
     """The Job has no trainer's key, so it could not tell to whom a size belongs."""
     chain = SimpleNamespace(annotations={reconfiguration.OPTIONS: f"--validators 4 {flag} 1,2"})
-    monkeypatch.setattr(reconfiguration, "NamespaceClient", lambda: SimpleNamespace(get=lambda *_: chain))
+    monkeypatch.setattr(reconfiguration, "open_namespace", lambda: SimpleNamespace(get=lambda *_: chain))
     monkeypatch.setenv("CHAIN", "chain")
     monkeypatch.setenv("AUTO_APPROVE", "true")
     with pytest.raises(UsageError, match=f"flobc ops reconfigure propose {flag}"):

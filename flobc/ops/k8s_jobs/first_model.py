@@ -1,0 +1,41 @@
+"""Computes a chain's first model in a validator's pod, because a model is too large for a ConfigMap."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.genesis_file import load_genesis_file
+from flobc.config.directories import get_data_directory
+from flobc.errors import UsageError
+from flobc.learning.task_api.capabilities import DataDependentTask, has_capability
+from flobc.learning.task_api.model_digest import compute_model_digest
+from flobc.learning.tasks.registry import get_agreed_task
+from flobc.preparation.data_shards import find_source
+from flobc.preparation.genesis_builder import compute_first_model
+
+
+def build_first_model(arguments: Sequence[str]) -> None:
+    """Compute a chain's first model again, as its creator did. The arguments are GENESIS, FOLDER and SEED.
+
+    Raises:
+        UsageError: If this machine computes another model.
+    """
+    genesis = load_genesis_file(Path(arguments[0]))
+    models = FileModels(Path(arguments[1]))
+    if models.get(genesis.initial_model) is not None:
+        return
+
+    seed = int(arguments[2])
+    task = get_agreed_task(genesis.task, genesis.code)
+    if has_capability(task, DataDependentTask):
+        task.describe_with(find_source(get_data_directory(), seed))
+    first = compute_first_model(task, genesis.model, seed)
+
+    if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
+        raise UsageError(
+            f"With the seed {seed}, this machine computes another first model than the chain's; correct "
+            "chain.seed, or run validators on machines with the processor type on which the chain was created."
+        )
+    models.put(genesis.initial_model, first)
