@@ -75,6 +75,7 @@ class TokenServer(ThreadingHTTPServer):
     Attributes:
         issued: How many tokens it has issued.
         is_down: If set, it answers every request with 503.
+        fixed_answer: If set, it answers every request with this status and body.
     """
 
     def __init__(self, host: str, lifetime_s: int, tls: TlsSettings | None = None) -> None:
@@ -84,6 +85,7 @@ class TokenServer(ThreadingHTTPServer):
         self.lifetime_s = lifetime_s
         self.issued = 0
         self.is_down = False
+        self.fixed_answer: tuple[int, dict[str, object]] | None = None
         self._key = rsa.generate_private_key(65537, 2048)
         if tls is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -112,6 +114,7 @@ class _TokenHandler(BaseHTTPRequestHandler):
         status, answer = self._answer(parse_qs(self.rfile.read(int(self.headers["Content-Length"])).decode()))
         body = json.dumps(answer).encode()
         self.send_response(status)
+        self.send_header("Location", self.server.url)  # counts only in a redirect
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -120,6 +123,8 @@ class _TokenHandler(BaseHTTPRequestHandler):
     def _answer(self, form: dict[str, list[str]]) -> tuple[int, dict[str, object]]:
         server = self.server
         login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
+        if server.fixed_answer is not None:
+            return server.fixed_answer
         if server.is_down or self.path != "/oauth2/token":
             return 503 if server.is_down else 404, {}
         if list(map(unquote_plus, login.split(":"))) != [CLIENT_ID, server.secret]:

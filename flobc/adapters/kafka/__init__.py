@@ -14,7 +14,7 @@ from flobc.adapters.kafka.admin import (
 )
 from flobc.adapters.kafka.connection import KafkaSettings
 from flobc.adapters.kafka.patches import TASK_LOGGER
-from flobc.adapters.kafka.tokens import TokenEndpoint
+from flobc.adapters.kafka.token_endpoint import TokenEndpoint
 from flobc.adapters.kafka.topic import KafkaTopic, read_newest
 from flobc.adapters.kafka.topic_settings import COPIES, get_wanted_in_sync
 

@@ -21,7 +21,8 @@ from flobc.adapters.kafka.patches import (
     report_throttling,
     stop_network_thread,
 )
-from flobc.adapters.kafka.tokens import TokenEndpoint, TokenProvider, get_token_provider
+from flobc.adapters.kafka.token_endpoint import TokenEndpoint
+from flobc.adapters.kafka.tokens import TokenProvider, get_token_provider
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.tls_diagnosis import ask_for_refusal, connect_directly

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from flobc.adapters.kafka.tokens import TokenEndpoint, TokenProvider, fetch_token
+from flobc.adapters.kafka.oauth import fetch_token
+from flobc.adapters.kafka.token_endpoint import TokenEndpoint
+from flobc.adapters.kafka.tokens import TokenProvider
 from flobc.errors import TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from tests.support.certificates import build_authority, build_tls
@@ -83,6 +86,34 @@ def test_the_endpoint_s_certificate_is_checked_with_the_given_ca_and_the_system_
             fetch_token(other)
         monkeypatch.setenv("SSL_CERT_FILE", str(ca))
         assert fetch_token(replace(other, ca_file=build_tls(other.ca_file, "kafka").certificate))[1] == LIFETIME_S
+
+
+def test_proxies_of_the_environment_are_ignored(server: TokenServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{find_free_port()}")
+    monkeypatch.setenv("no_proxy", "")
+    assert fetch_token(reach(server))[1] == LIFETIME_S
+
+
+@pytest.mark.parametrize(
+    ("status", "answer", "words"),
+    [
+        (
+            400,
+            {"error": "invalid_request", "error_description": "s3cret"},
+            r"refuses the client .* \(invalid_request\)",
+        ),
+        (401, {"error": "Wrong: s3cret"}, r"refuses the client .* \(HTTP 401\)"),
+        (200, {"access_token": "a", "expires_in": "s3cret"}, "without an access token"),
+        (200, {"access_token": "a", "padding": "x" * (1 << 20)}, "without an access token"),
+        (307, {}, r"without an access token \(HTTP 307\)"),
+    ],
+    ids=["description", "code", "lifetime", "too long", "redirect"],
+)
+def test_invalid_answer_is_not_quoted(server: TokenServer, status: int, answer: dict, words: str) -> None:
+    server.fixed_answer = (status, answer)
+    with pytest.raises(UsageError, match=words) as caught:
+        fetch_token(reach(server))
+    assert "s3cret" not in "".join(traceback.format_exception(caught.value, limit=0))
 
 
 def test_a_file_is_read_for_each_login(tmp_path: Path) -> None:
