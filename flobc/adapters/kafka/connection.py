@@ -19,7 +19,6 @@ from flobc.adapters.kafka.patches import (
     prepare_library,
     raise_refusals,
     report_throttling,
-    stop_network_thread,
 )
 from flobc.adapters.kafka.token_endpoint import TokenEndpoint
 from flobc.adapters.kafka.tokens import TokenProvider, get_token_provider
@@ -241,7 +240,6 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
             for client in opened:
                 with contextlib.suppress(Exception):
                     client.close()
-                    stop_network_thread(client)
             raise
 
 

@@ -10,11 +10,11 @@
   without a limit, or fail permanently if it lacks the codec. Our writers never compress.
 - **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
 
-The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to stop
-the threads of a failed client.
+The library also has no public way to read a topic's id, to count the pauses that a broker's quota imposes, or to close
+a producer without waiting for its records.
 
-Only this module uses private parts of the library. If another version lacks such a part, the fix that needs it is
-skipped with a warning.
+Only this module uses private parts of the library. So ``pyproject.toml`` allows only ``TESTED_VERSIONS``. Before you
+add a version, read its source against each fix, and run the tests of Kafka with it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-import pkgutil
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -31,7 +30,7 @@ from typing import Any
 import kafka  # type: ignore[import-untyped]
 from kafka import errors
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
-from kafka.net.connection import KafkaConnection  # type: ignore[import-untyped]
+from kafka.protocol.schemas.fields.struct import StructField  # type: ignore[import-untyped]
 from kafka.record.default_records import ControlRecord, DefaultRecord, DefaultRecordBatch  # type: ignore[import-untyped]
 from kafka.record.util import decode_varint  # type: ignore[import-untyped]
 
@@ -52,10 +51,7 @@ def raise_refusals(client: Any) -> None:
     The library intends to do this, but forgets each refusal at once. It also loses a broker's last message ("the
     password is wrong") if the message arrives together with the end of the connection.
     """
-    manager: Any = getattr(client, "_manager", None)
-    if not (hasattr(manager, "get_connection") and hasattr(manager, "_build_transport")):
-        _warn_of_skipped_fix("refused logins")
-        return
+    manager = client._manager
     refused: dict[Any, BaseException] = {}
     get_connection = manager.get_connection
     build_transport = manager._build_transport
@@ -81,9 +77,6 @@ def raise_refusals(client: Any) -> None:
 
 
 def _hear_last_words(transport: Any) -> None:
-    if not hasattr(transport, "_sock_recv"):
-        _warn_of_skipped_fix("a broker's last message")
-        return
     receive = transport._sock_recv
     ends: list[BaseException] = []
 
@@ -101,10 +94,7 @@ def _hear_last_words(transport: Any) -> None:
 
 def report_throttling(client: Any, on_throttle: Callable[[float], None]) -> None:
     """Call ``on_throttle`` with the seconds by which a broker's answer pauses a connection of this client further."""
-    manager: Any = getattr(client, "_manager", None)
-    if not (hasattr(manager, "get_connection") and hasattr(KafkaConnection, "_maybe_throttle")):
-        _warn_of_skipped_fix("throttled connections")
-        return
+    manager = client._manager
     get_connection = manager.get_connection
 
     def get_and_listen(*arguments: Any, **options: Any) -> Any:
@@ -135,10 +125,7 @@ def _hear_throttling(connection: Any, on_throttle: Callable[[float], None]) -> N
 
 def skip_compressed(consumer: Any) -> None:
     """Make a consumer read each compressed batch as one empty record."""
-    fetcher: Any = getattr(consumer, "_fetcher", None)
-    if not hasattr(fetcher, "PartitionRecords"):
-        _warn_of_skipped_fix("compressed records")
-        return
+    fetcher = consumer._fetcher
     parse = fetcher.PartitionRecords
 
     def parse_uncompressed(offset: int, partition: Any, records: Any, *arguments: Any, **options: Any) -> Any:
@@ -204,10 +191,7 @@ _LONGEST = 256
 
 def limit_headers() -> None:
     """Make the library read records with the function ``read_record``."""
-    if hasattr(DefaultRecordBatch, "_read_msg"):
-        DefaultRecordBatch._read_msg = read_record
-    else:
-        _warn_of_skipped_fix("records with many headers")
+    DefaultRecordBatch._read_msg = read_record
 
 
 def read_record(batch: Any) -> Any:
@@ -255,7 +239,7 @@ def _read_traces(record: memoryview, at: int) -> list[tuple[str, bytes]]:
     return traces
 
 
-TESTED_VERSIONS = ("3.0.8", "3.0.9", "3.0.10", "3.0.11", "3.0.12")
+TESTED_VERSIONS = ("3.0.12", "3.0.13")
 TASK_LOGGER = "kafka.net.selector"
 """The logger on which the library reports that one of its tasks died. Its other loggers are not useful."""
 
@@ -271,23 +255,9 @@ def prepare_library(version: str = kafka.__version__) -> None:
             version,
             TESTED_VERSIONS[-1],
         )
+
     limit_headers()
-    for name in ("compiled_decode_from", "compiled_encode_into"):
-        try:
-            field = pkgutil.resolve_name("kafka.protocol.schemas.fields.struct:StructField")
-            setattr(field, name, _build_locked(getattr(field, name)))
-        except (ImportError, AttributeError):
-            _warn_of_skipped_fix("decoders that threads share")
-
-
-@functools.cache  # one warning for each fix, although each connection applies some of them
-def _warn_of_skipped_fix(subject: str) -> None:
-    logger.warning(
-        "The fix for %s does not fit kafka-python %s and is skipped; to get it, run: pip install kafka-python==%s",
-        subject,
-        kafka.__version__,
-        TESTED_VERSIONS[-1],
-    )
+    StructField.compiled_decode_from = _build_locked(StructField.compiled_decode_from)
 
 
 def _build_locked(compile_codec: Callable[..., Any]) -> Callable[..., Any]:
@@ -301,11 +271,7 @@ def _build_locked(compile_codec: Callable[..., Any]) -> Callable[..., Any]:
 
 def get_topic_id(consumer: Any, topic: str) -> bytes:
     """Return the topic's id, or empty bytes if it is unknown. A topic that is created again has a new id."""
-    find_id = getattr(getattr(consumer, "_cluster", None), "topic_id", None)
-    if find_id is None:
-        _warn_of_skipped_fix("topics that were deleted and created again")
-        return b""
-    identifier = find_id(topic)
+    identifier = consumer._cluster.topic_id(topic)
     return b"" if identifier is None else bytes(identifier.bytes)
 
 
@@ -315,23 +281,7 @@ def close_producer_at_once(producer: Any, timeout_s: float) -> None:
     The producer's own ``close`` would wait for them. If they are not acknowledged, it would raise an error and leave
     its thread running.
     """
-    sender: Any = getattr(producer, "_sender", None)
-    if hasattr(sender, "force_close") and hasattr(sender, "join"):
-        sender.force_close()
-        sender.join(timeout_s)
-    else:
-        _warn_of_skipped_fix("the threads of closed producers")
+    producer._sender.force_close()
+    producer._sender.join(timeout_s)
     with contextlib.suppress(errors.KafkaError):
         producer.close(0)
-
-
-_STOP_MS = 1000
-
-
-def stop_network_thread(client: Any) -> None:
-    """Stop the thread of a client whose consumer or producer could not be created. Its ``close`` leaves it running."""
-    network: Any = getattr(getattr(client, "_manager", None), "_net", None)
-    if hasattr(network, "stop"):
-        network.stop(_STOP_MS)
-    else:
-        _warn_of_skipped_fix("the threads of failed connections")

@@ -6,24 +6,20 @@ import selectors
 import socket
 import ssl
 import threading
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
-from kafka.errors import KafkaTimeoutError
 from kafka.net.transport import KafkaSSLTransport
 from kafka.protocol.metadata import MetadataResponse
 from kafka.protocol.schemas.fields.struct import StructField
-from kafka.record.default_records import DefaultRecordBatch
 
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.patches import (
-    close_producer_at_once,
-    get_topic_id,
+    TESTED_VERSIONS,
     prepare_library,
-    raise_refusals,
-    stop_network_thread,
 )
 from tests.support.certificates import build_authority, build_tls
 
@@ -63,29 +59,10 @@ def test_an_untested_version_gives_one_warning(caplog: pytest.LogCaptureFixture)
     assert "pip install kafka-python==3" in message
 
 
-def test_a_fix_without_its_target_is_skipped(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(DefaultRecordBatch, "_read_msg")
-    monkeypatch.delattr(StructField, "compiled_decode_from")
-    prepare_library("3.9.1")
-    raise_refusals(object())
-    assert not hasattr(DefaultRecordBatch, "_read_msg")
-    assert sum("is skipped" in message for message in caplog.messages) == 3
-
-
-def test_clients_without_the_private_parts_still_work(caplog: pytest.LogCaptureFixture) -> None:
-    class Producer:
-        is_closed = False
-
-        def close(self, timeout_s: float) -> None:
-            self.is_closed = True
-            raise KafkaTimeoutError
-
-    producer = Producer()
-    close_producer_at_once(producer, 1.0)
-    stop_network_thread(object())
-    assert get_topic_id(object(), "log") == b""
-    assert producer.is_closed
-    assert sum("is skipped" in message for message in caplog.messages) == 3
+def test_only_tested_versions_can_be_installed() -> None:
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    services = project["optional-dependencies"]["services"]
+    assert f"kafka-python>={TESTED_VERSIONS[0]},<={TESTED_VERSIONS[-1]}" in services
 
 
 def test_each_connection_reads_the_certificate_again(tmp_path: Path) -> None:
