@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
 
@@ -22,7 +22,11 @@ from flobc.research.attacks.registry import parse_service_attack
 
 
 def divide_data(
-    genesis: Genesis, values: ReleaseValues, settings: Mapping[str, str], before: Division | None
+    genesis: Genesis,
+    values: ReleaseValues,
+    settings: Mapping[str, str],
+    before: Division | None,
+    checked_attacks: Sequence[str] = (),
 ) -> Division:
     """Return how the values divide the data, after checking that this division and the groups' attacks are possible.
 
@@ -31,6 +35,7 @@ def divide_data(
         values: The release's values.
         settings: The text entries of the chain's ConfigMap: ``shards``, ``partition`` and ``validator-partition``.
         before: The division that is in force, or None for a new chain.
+        checked_attacks: The attacks that an earlier Job has found to fit ``before``.
 
     Raises:
         UsageError: If the data does not fit the partition or an attack, or the chain forbids this division.
@@ -39,7 +44,8 @@ def divide_data(
     if values.own_data and before is not None:  # a party keeps its number and its account while it has no pod
         groups += before.groups[len(groups) :]
     division = Division(values.shards or int(settings["shards"]), groups)
-    attacks = [parse_service_attack(each.attack).attack for each in values.trainer_sets if each.attack]
+    attacks = [parse_service_attack(text).attack for text in values.attacks]
+
     if before is not None:
         _validate_change(genesis, values, settings, before, division)
     if genesis.params.privacy.noise and not values.own_data and values.trainers > division.shards:
@@ -48,7 +54,7 @@ def divide_data(
             "something about the same examples; with differential privacy, run at most one trainer for each shard."
         )
 
-    if division == before and not attacks:
+    if division == before and set(values.attacks) <= set(checked_attacks):
         return before  # an ordinary upgrade need not load the task and its data
     if not values.has_data:
         print("this Job has no access to the trainers' data, so only they will check its division")

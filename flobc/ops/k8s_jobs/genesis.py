@@ -31,7 +31,7 @@ from flobc.ops.k8s_jobs.connection import open_namespace
 from flobc.ops.k8s_jobs.data_division import divide_data
 from flobc.ops.k8s_jobs.release_values import FIXED, ReleaseValues, read_release_values
 from flobc.ops.k8s_jobs.upgrade_check import require_supported
-from flobc.ops.release_data import DIVISION, read_division
+from flobc.ops.release_data import DIVISION, Division, read_division
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
@@ -41,6 +41,8 @@ ROUNDS = "flobc/rounds"
 FIRST_OPTIONS = "flobc/first-options"
 """Annotations of the chain's ConfigMap: the options that are in force, the height at which training ends, and the
 options that this Job added for the trainers of the install."""
+CHECKED_ATTACKS = "flobc/checked-attacks"
+"""The annotation with the attacks that fit the recorded division, as JSON. Checking one loads the task's data."""
 _DIVISION_SETTINGS = ("shards", "partition", "validator-partition")
 
 
@@ -82,10 +84,17 @@ def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: Release
 
     before = read_division(chain.annotations)
     settings = {key: chain.entries[key].decode() for key in _DIVISION_SETTINGS}
-    division = divide_data(genesis, values, settings, before)
-    if division != before:
-        client.annotate(name, {DIVISION: division.encode()})
+    checked_attacks = json.loads(chain.annotations.get(CHECKED_ATTACKS, "[]"))
+    division = divide_data(genesis, values, settings, before, checked_attacks)
+
+    if division != before or (values.has_data and values.attacks != checked_attacks):
+        client.annotate(name, _build_division_annotations(division, values))
     print("the chain exists already")
+
+
+def _build_division_annotations(division: Division, values: ReleaseValues) -> dict[str, str]:
+    checked_attacks = values.attacks if values.has_data else []
+    return {DIVISION: division.encode(), CHECKED_ATTACKS: json.dumps(checked_attacks)}
 
 
 def _require_founders(client: NamespaceClient, values: ReleaseValues) -> None:
@@ -126,7 +135,7 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
         ROUNDS: os.environ.get("ROUNDS", "0"),
         FIRST_OPTIONS: " ".join(first_options),
         FIXED: json.dumps(values.fixed),
-        DIVISION: division.encode(),
+        **_build_division_annotations(division, values),
     }
     entries = {"genesis": (root / "genesis").read_bytes()}
     client.create("configmaps", os.environ["CHAIN"], entries, annotations, texts=settings)

@@ -83,6 +83,11 @@ class ReleaseValues:
         """The number of trainers in the genesis of a new chain. The first block needs one."""
         return int(self.fixed["genesis.founders"] or self.trainers or 1)
 
+    @property
+    def attacks(self) -> list[str]:
+        """The attacks of the groups that have one, as the values spell them."""
+        return [each.attack for each in self.trainer_sets if each.attack]
+
     def list_trainers(self, count: int) -> Iterator[Trainer]:
         """Yield the first ``count`` trainers. Those beyond the release's pods continue its last StatefulSet."""
         for number in range(count):

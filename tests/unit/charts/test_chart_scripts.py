@@ -1,6 +1,7 @@
 """What the chart's pods run beside the services: the programs of its Jobs and the script that enrols a node."""
 
 import dataclasses
+import json
 import os
 import signal
 import subprocess
@@ -15,6 +16,8 @@ from flobc.chain.genesis_file import load_genesis_file
 from flobc.chain.invitations import find_join
 from flobc.learning.tasks import get_task
 from flobc.ops import release_data
+from flobc.ops.k8s_jobs import data_division
+from flobc.ops.k8s_jobs.release_values import parse_release_values
 from flobc.ops.release_data import Division
 from flobc.preparation.data_shards import build_shards
 from flobc.protocol.encoding import encode
@@ -209,7 +212,9 @@ def read_division(api: Api) -> tuple[dict[str, str], Division | None]:
     return chain["data"], release_data.read_division(chain["metadata"]["annotations"])
 
 
-def test_the_trainers_of_an_install_are_founders_and_divide_all_data(api: Api, tmp_path: Path) -> None:
+def test_the_trainers_of_an_install_are_founders_and_divide_all_data(
+    api: Api, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     groups = [{"name": "noisy", "replicas": 1, "attack": "gaussian:std=0.1"}]
     values = {"ratio": "3:1", "chain": {"task": TASK}, "trainers": {"groups": groups}}
     values["data"] = {"partition": "dirichlet:0.5"}
@@ -231,6 +236,14 @@ def test_the_trainers_of_an_install_are_founders_and_divide_all_data(api: Api, t
         assert enrol(tmp_path, "trainer", 0, GROUP=group, DATA=str(tmp_path / f"data-{group}")).returncode == 0
     assert (tmp_path / "data-noisy" / "keys" / "trainer-0").read_bytes() == keys["trainer-noisy-0"]
     assert (tmp_path / "data-" / "keys" / "trainer-0").read_bytes() not in keys.values()
+
+    # The same attack is not checked again, so the Job does not even load the task.
+    with monkeypatch.context() as patch:
+        patch.setattr(data_division, "get_agreed_task", None)
+        release = parse_release_values(build_job_values(values))
+        stored = api.objects[f"/api/v1/namespaces/prod/configmaps/{NAMES['CHAIN']}"]["metadata"]["annotations"]
+        checked = json.loads(stored["flobc/checked-attacks"])
+        assert data_division.divide_data(load_chain(api, tmp_path), release, settings, division, checked) is division
 
     values["data"]["shards"] = 2
     assert run_genesis_job(api, values).returncode == 0
