@@ -83,10 +83,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if "kafka_address" in item.fixturenames:  # make test starts one broker, for its test of a whole system
             item.add_marker("slow")
     # here and not in addopts, where another -m would bring them in
-    for asked in ("cluster", "gpu", "newest", "soak", "zoo"):
-        if asked not in config.option.markexpr:
-            left_out = [item for item in items if item.get_closest_marker(asked)]
+    for marker in ("cluster", "gpu", "newest", "soak", "zoo"):
+        if marker not in config.option.markexpr:
+            left_out = [item for item in items if item.get_closest_marker(marker)]
             config.hook.pytest_deselected(items=left_out)
-            items[:] = [item for item in items if not item.get_closest_marker(asked)]
+            items[:] = [item for item in items if not item.get_closest_marker(marker)]
     # A file with real servers takes minutes. If it began last, the other processes would wait for it.
     items.sort(key=lambda item: LONGEST_FIRST.get(get_folder(item), len(LONGEST_FIRST)))

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.cluster.cluster import Cluster, find_lack, start_cluster, stop_cluster
+from tests.support.cluster.cluster import Cluster, find_obstacle, start_cluster, stop_cluster
 
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
-    lack = find_lack()
-    if lack:
-        print(f"\nskipped, for there is no cluster: {lack}")  # once for all tests
-        pytest.skip(f"no cluster: {lack}")
+    obstacle = find_obstacle()
+    if obstacle:
+        print(f"\nskipped, because there is no cluster: {obstacle}")  # once for all tests
+        pytest.skip(f"no cluster: {obstacle}")
     running = start_cluster()
     try:
         yield running

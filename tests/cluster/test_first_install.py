@@ -58,8 +58,8 @@ class Shell:
 
     def make_up(self, *options: str) -> None:
         # A full verification needs all updates.
-        said = self.make("up", f"ARGS=--set kafka.keepUpdates=true {' '.join(options)}")
-        self.pages = {name: int(port) for name, port in re.findall(r"port-forward (\S+) (?:\d+:)?(\d+)", said)}
+        printed = self.make("up", f"ARGS=--set kafka.keepUpdates=true {' '.join(options)}")
+        self.pages = {name: int(port) for name, port in re.findall(r"port-forward (\S+) (?:\d+:)?(\d+)", printed)}
 
 
 def fill_in(expression: str) -> str:

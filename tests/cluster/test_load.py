@@ -103,12 +103,15 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(
     (programs / "helm").symlink_to(release.cluster.helms[max(release.cluster.helms)])
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
     chain = release.verify()["chain"]
+
     out = tmp_path / "report"
     steps = run_plan(release, PLAN, out, "--chart", str(CHART))
+
     printed = capsys.readouterr()
     assert "may miss phases" not in printed.err
     assert "rules are not those of block" not in printed.err, "the backstop is on again"
     assert "The steps did comparable work" in printed.out
+
     assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (1, 1), (2, 2), (2, 2)]
     for each in steps:
         assert each["decided"] >= 3
@@ -124,6 +127,7 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(
         )
     assert (out / "report.md").read_text().splitlines()[-1].startswith("At 2:2, ")
     assert (out / "throughput.png").is_file()
+
     verified = release.verify()
     assert (verified["chain"], len(verified["reconfigurations"])) == (chain, 3), "backstop, validators, both back"
     assert (release.get_replicas("trainer"), release.get_replicas("validator")) == (BEFORE, 1)

@@ -86,6 +86,7 @@ def report(what: str, text: str) -> None:
 def fill_volume(release: Release, party: str, image: str, folder: Path) -> None:
     """Create a party's volume claim with its files. A real party has this volume already."""
     release.kubectl("create", "configmap", party, f"--from-file={folder / 'data' / party}")
+
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     mounts = [{"name": "from", "mountPath": "/from"}, {"name": "to", "mountPath": "/to"}]
     pod = {
@@ -104,6 +105,7 @@ def fill_volume(release: Release, party: str, image: str, folder: Path) -> None:
         for kind, spec in (("PersistentVolumeClaim", claim), ("Pod", pod))
     ]
     (folder / "volume.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+
     release.kubectl("apply", "--filename", str(folder / "volume.json"))
     succeeded = "--for=jsonpath={.status.phase}=Succeeded"
     release.kubectl("wait", succeeded, f"pod/{party}", f"--timeout={PATIENCE_S:.0f}s", timeout_s=PATIENCE_S)

@@ -228,8 +228,8 @@ def test_validators_that_never_start_do_not_stop_the_chain(small: Release) -> No
 def test_kubectl_scale_adds_no_validator(small: Release) -> None:
     small.scale("validator", 10)
     pod = f"{small.name}-validator-9"
-    said = "add validators with helm upgrade"
-    small.wait_until(f"what {pod} says", lambda: said in small.kubectl("logs", pod, "-c", "enrol", check=False))
+    advice = "add validators with helm upgrade"
+    small.wait_until(f"what {pod} says", lambda: advice in small.kubectl("logs", pod, "-c", "enrol", check=False))
     small.scale("validator", 4)
     small.wait_for_blocks()
     assert len(read_head(small).validators) == 4

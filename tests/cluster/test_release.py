@@ -18,7 +18,7 @@ from tests.support.cluster.release import LIGHT_TASK, MOVING_BLOCKS, Release
 NAMESPACE = "flobc-life"
 FEW, MANY = 3, 7
 ROUND_TIMEOUT_S = 5
-"""A round that waits for somebody who is gone ends by then."""
+"""A round that waits for a node that is gone ends by then."""
 VALIDATORS = 4
 VALUES = {
     "scaling": "external",
@@ -70,10 +70,10 @@ def test_an_install_with_no_other_step_trains(release: Release, counting: Counti
 
 def test_helm_test_passes(release: Release) -> None:
     start_s = time.monotonic()
-    said = release.test()
+    printed = release.test()
     report("helm test", time.monotonic() - start_s)
-    assert said.count("Succeeded") >= 2, said
-    assert "Redis answers" in said, said
+    assert printed.count("Succeeded") >= 2, printed
+    assert "Redis answers" in printed, printed
 
 
 def test_trainers_scale_through_the_api_and_each_new_one_joins(release: Release) -> None:
@@ -99,7 +99,7 @@ def test_trainers_scale_through_the_api_and_each_new_one_joins(release: Release)
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_killed_pod_comes_back_and_the_chain_goes_on(release: Release, role: str) -> None:
+def test_a_killed_pod_comes_back_and_the_chain_continues(release: Release, role: str) -> None:
     height = release.read_height()
     before = release.list_ready(role)
     pod = sorted(before)[-1]
@@ -117,7 +117,7 @@ def test_a_killed_pod_comes_back_and_the_chain_goes_on(release: Release, role: s
     check(release, height)
 
 
-def test_a_drain_takes_one_validator_and_no_more_and_the_chain_goes_on(release: Release) -> None:
+def test_a_drain_takes_one_validator_and_no_more_and_the_chain_continues(release: Release) -> None:
     nodes = [node["metadata"]["name"] for node in release.cluster.read("nodes")["items"]]
     if len(nodes) > 1:
         pytest.skip("with several nodes a drained validator comes back elsewhere at once")
@@ -161,6 +161,7 @@ def test_an_upgrade_and_a_rollback_leave_the_scale_and_the_chain_alone(release: 
     release.scale_trainers(FEW + 1)
     release.wait_for_pods("trainer", FEW + 1)
     before = release.list_ready("validator")
+
     steps = (
         ("upgrade", lambda: release.upgrade(tmp_path, {**VALUES, "logLevel": "DEBUG"})),
         ("rollback", lambda: release.rollback(1)),
@@ -170,17 +171,19 @@ def test_an_upgrade_and_a_rollback_leave_the_scale_and_the_chain_alone(release: 
         step()
         release.kubectl("rollout", "status", f"statefulset/{release.name}-validator", "--timeout=10m", timeout_s=660)
         report(f"{name}, every validator replaced", time.monotonic() - start_s)
+
         after = release.list_ready("validator")
         assert set(after.values()).isdisjoint(before.values())
         before = after
         assert release.get_replicas("trainer") == FEW + 1
         height = check(release, height)
+
     assert release.verify()["chain"] == chain
     release.scale_trainers(FEW)
 
 
 def test_an_uninstall_leaves_only_what_is_marked_to_be_kept(release: Release) -> None:
-    said = release.uninstall()
+    printed = release.uninstall()
     kinds = ("deployments", "statefulsets", "services", "jobs", "serviceaccounts", "roles", "rolebindings")
     kinds += ("networkpolicies", "poddisruptionbudgets", "pods")
     tests = {f"{release.name}-test-chain", f"{release.name}-test-servers"}  # a hook's pods are not the release's own
@@ -195,11 +198,12 @@ def test_an_uninstall_leaves_only_what_is_marked_to_be_kept(release: Release) ->
         policy = thing["metadata"].get("annotations", {}).get("helm.sh/resource-policy")
         assert policy == "keep", thing["metadata"]["name"]
     print(
-        f"\n  uninstall says: {said.strip()[:300]}; left: {sorted(thing['metadata']['name'] for thing in left)}", end=""
+        f"\n  uninstall says: {printed.strip()[:300]}; left: {sorted(thing['metadata']['name'] for thing in left)}",
+        end="",
     )
 
 
-def test_an_install_after_it_goes_on_with_the_same_chain(release: Release, tmp_path: Path) -> None:
+def test_an_install_after_it_continues_with_the_same_chain(release: Release, tmp_path: Path) -> None:
     start_s = time.monotonic()
     release.install(tmp_path, VALUES)
     height = check(release, 0)

@@ -158,6 +158,7 @@ def fill_claim(release: Release, folder: Path, site: str) -> None:
     name = f"{site}-data"
     write_table(folder / f"{site}.csv", SITES.index(site))
     data = {"patients.csv": (folder / f"{site}.csv").read_text(), "other.csv": OTHER_DATA}
+
     container = {
         "name": "copy",
         "image": IMAGES["redis"].image,
@@ -173,11 +174,9 @@ def fill_claim(release: Release, folder: Path, site: str) -> None:
     pod = {"restartPolicy": "Never", "securityContext": user, "containers": [container], "volumes": volumes}
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     parts = {"ConfigMap": {"data": data}, "PersistentVolumeClaim": {"spec": claim}, "Pod": {"spec": pod}}
-    apply(
-        release,
-        folder,
-        *({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}} | parts[kind] for kind in parts),
-    )
+    objects = [{"apiVersion": "v1", "kind": kind, "metadata": {"name": name}} | parts[kind] for kind in parts]
+
+    apply(release, folder, *objects)
     succeeded = "--for=jsonpath={.status.phase}=Succeeded"
     release.kubectl("wait", succeeded, f"pod/{name}", f"--timeout={PATIENCE_S:.0f}s", timeout_s=PATIENCE_S)
 
@@ -222,10 +221,12 @@ def federation(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
             create_site(folder, site)
             fill_claim(kafka, folder, site)
         restrict(cluster, NAMESPACE, folder)
+
         cards = [f"{site}/{site}.card" for site in SITES]
         address = f"{kafka.name}-kafka.{NAMESPACE}.svc:9092"
         founded = run_flobc(folder, "federation", "new", "oncology", *cards, "--kafka", address)
         made = Federation(folder, founded.stdout.strip(), kafka)
+
         for site in SITES:
             install(made, site)
             for role in ("researcher", "steward"):

@@ -209,7 +209,7 @@ class CostTable:
 
 
 def read_budget(option: str) -> dict[str, int]:
-    """Return the limits in the table that ``FILE:TABLE`` names. **Raises** pytest.UsageError."""
+    """Return the limits in the table that ``FILE:TABLE`` names. Raises pytest.UsageError."""
     file, _, table = option.rpartition(":")
     limits = (*STARTS, "calibrations")
     try:

@@ -118,9 +118,9 @@ def test_a_later_format_is_unknown_and_names_its_release(files, name, command):
     keys = json.loads((files / name).read_text())
     assert (keys["version"], keys["release"]) == (FORMATS[keys["format"]], __version__)
     with changed(files / name, set_keys(version=keys["version"] + 1, release="99.1.0", more=1)):
-        said = flobc(*command.split(), code=6)
-    assert "is unknown and needs FLoBC 99.1.0 or later" in said
-    assert "damaged" not in said
+        printed = flobc(*command.split(), code=6)
+    assert "is unknown and needs FLoBC 99.1.0 or later" in printed
+    assert "damaged" not in printed
 
 
 @pytest.mark.slow
@@ -147,9 +147,9 @@ def test_the_files_of_macos_beside_results_are_named(files):
     }
     for path in added:
         path.write_text("metadata")
-    said = flobc("verify", "results")
-    assert not [path for path in added if f" {path.relative_to(files / 'results')}" not in said]
-    assert "page and tables follow from these reports" in said
+    printed = flobc("verify", "results")
+    assert not [path for path in added if f" {path.relative_to(files / 'results')}" not in printed]
+    assert "page and tables follow from these reports" in printed
 
 
 @pytest.mark.slow

@@ -99,7 +99,7 @@ def test_invalid_name() -> None:
 
 
 @pytest.mark.parametrize(
-    ("call", "said"),
+    ("call", "message"),
     [
         (lambda: flobc.run("digits"), "to name a task"),  # type: ignore[arg-type]
         (lambda: flobc.run(task=5), "task cannot be of the type int"),  # type: ignore[arg-type]
@@ -108,6 +108,6 @@ def test_invalid_name() -> None:
         (lambda: flobc.verify(["a", "b"]), "give several as"),  # type: ignore[arg-type]
     ],
 )
-def test_an_argument_of_the_wrong_kind_gets_a_sentence(call: Callable[[], object], said: str) -> None:
-    with pytest.raises(UsageError, match=said):
+def test_an_argument_of_the_wrong_kind_gets_a_sentence(call: Callable[[], object], message: str) -> None:
+    with pytest.raises(UsageError, match=message):
         call()

@@ -37,7 +37,7 @@ class Cluster:
     node: Node | None = None
 
     def kubectl(self, *arguments: str, timeout_s: float = 120, check: bool = True) -> str:
-        """Run kubectl and return what it prints. **Raises** RuntimeError with its words when it fails."""
+        """Run kubectl and return what it prints. Raises RuntimeError with its output if it fails."""
         return _run([*self.build_kubectl(), *arguments], timeout_s, check)
 
     def build_kubectl(self) -> list[str]:
@@ -63,12 +63,12 @@ class Cluster:
         self.kubectl("delete", "pods", "--all", "--namespace", name, "--grace-period=1", timeout_s=600)
 
     def helm(self, *arguments: str, program: str = "", timeout_s: float = 600, check: bool = True) -> str:
-        """Run Helm, the newest unless another is named, and return what it prints. **Raises** RuntimeError."""
+        """Run Helm, the newest unless another is named, and return what it prints. Raises RuntimeError."""
         client = self.helms[program or max(self.helms)]
         return _run([client, "--kubeconfig", str(self.kubeconfig), *arguments], timeout_s, check)
 
 
-def find_lack() -> str:
+def find_obstacle() -> str:
     """Why there is no cluster for tests on this machine; empty when there is one."""
     if os.environ.get("KUBECONFIG"):
         absent = [name for name in ("kubectl", "helm") if shutil.which(name) is None]
@@ -123,6 +123,6 @@ def _run(command: list[str], timeout_s: float, check: bool) -> str:
 
 
 if __name__ == "__main__":
-    if lack := find_lack():
-        sys.exit(f"A cluster cannot be started here: {lack}.")
+    if obstacle := find_obstacle():
+        sys.exit(f"A cluster cannot be started here: {obstacle}.")
     print(start_cluster().kubeconfig)

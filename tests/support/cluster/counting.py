@@ -53,9 +53,9 @@ class Counting:
 
     def _read(self) -> dict[str, Any]:
         """The newest count; a pod that ended found something, and says what."""
-        said = self._release.kubectl("logs", NAME, "--tail=20", check=False)
+        printed = self._release.kubectl("logs", NAME, "--tail=20", check=False)
         phase = self._release.kubectl("get", "pod", NAME, "--output", "jsonpath={.status.phase}")
-        assert phase in ("Pending", "Running"), said
-        lines = [line for line in said.splitlines() if line.startswith("{")]
+        assert phase in ("Pending", "Running"), printed
+        lines = [line for line in printed.splitlines() if line.startswith("{")]
         actual: dict[str, Any] = json.loads(lines[-1]) if lines else {}
         return actual

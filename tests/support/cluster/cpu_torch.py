@@ -55,17 +55,20 @@ def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
     }
     # torch's libraries look for their dependencies in their own folder
     files |= {f"torch/lib/{path.name}": path for path in _list_libraries(prefix)}
-    metadata = (packages / f"torch-{version}.dist-info" / "METADATA").read_text()
-    information = f"torch-{version}+cpu.dist-info"
+
+    installed_info = packages / f"torch-{version}.dist-info"
+    wheel_info = f"torch-{version}+cpu.dist-info"
+    metadata = (installed_info / "METADATA").read_text().replace(f"Version: {version}", f"Version: {version}+cpu")
+    files[f"{wheel_info}/entry_points.txt"] = installed_info / "entry_points.txt"  # for torchrun
+
     wheel.parent.mkdir(parents=True, exist_ok=True)
-    files[f"{information}/entry_points.txt"] = packages / f"torch-{version}.dist-info" / "entry_points.txt"  # torchrun
     unfinished = wheel.with_suffix(".part")
     with zipfile.ZipFile(unfinished, "w", strict_timestamps=False) as archive:
         for name, path in files.items():
             archive.write(path, name)
-        archive.writestr(f"{information}/METADATA", metadata.replace(f"Version: {version}", f"Version: {version}+cpu"))
-        archive.writestr(f"{information}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {_TAG}\n")
-        archive.writestr(f"{information}/RECORD", "")
+        archive.writestr(f"{wheel_info}/METADATA", metadata)
+        archive.writestr(f"{wheel_info}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {_TAG}\n")
+        archive.writestr(f"{wheel_info}/RECORD", "")
     unfinished.rename(wheel)
 
 

@@ -49,7 +49,7 @@ def build_names(services: list[client.V1Service], slices: list[client.V1Endpoint
 
 
 def read_question(query: bytes) -> tuple[str, int, int]:
-    """A query's name, its type, and where its question ends. **Raises** IndexError or struct.error when it is cut."""
+    """A query's name, its type, and where its question ends. Raises IndexError or struct.error when it is cut."""
     labels, place = [], _HEADER_BYTES
     while query[place]:
         length = query[place]

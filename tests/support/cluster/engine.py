@@ -38,7 +38,7 @@ class Engine:
     process: DetachedProcess | None
 
     def run(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run the client. **Raises** CalledProcessError with what it said when it fails."""
+        """Run the client. Raises CalledProcessError with its output if it fails."""
         command = [self.client, *arguments]
         done = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
         if check and done.returncode:
@@ -104,15 +104,15 @@ def _find_client() -> str | None:
 
 def _can_build(client: str) -> bool:
     """Whether BuildKit is in the client, as before 23, or beside it."""
-    said = subprocess.run([client, "--version"], capture_output=True, text=True, check=False).stdout
-    match = re.search(r"version (\d+)\.", said)
+    printed = subprocess.run([client, "--version"], capture_output=True, text=True, check=False).stdout
+    match = re.search(r"version (\d+)\.", printed)
     beside = subprocess.run([client, "buildx", "version"], capture_output=True, check=False).returncode == 0
     return beside or (match is not None and int(match[1]) < 23)
 
 
 def _answers(client: str, environment: dict[str, str]) -> bool:
-    asked = [client, "version", "--format", "{{.Server.Version}}"]
-    return subprocess.run(asked, env=environment, capture_output=True, check=False).returncode == 0
+    command = [client, "version", "--format", "{{.Server.Version}}"]
+    return subprocess.run(command, env=environment, capture_output=True, check=False).returncode == 0
 
 
 @contextmanager

@@ -36,17 +36,17 @@ _STOP_S = 30
 _ETCD = "http://127.0.0.1:12379"
 _ETCD_PEER = "http://127.0.0.1:12380"
 _STARTED = ("etcd", "apiserver", "controllers", "scheduler", "containerd", "kubelet", "proxy", "names", "storage")
-# Pods reach pods and nothing beyond this machine. A Service's address of which the node does not know yet would else be
-# asked for outside, and where a stranger answers, a connection stays with the stranger.
-# The second rule is for the tests themselves, which ask Services while kube-proxy replaces its rules.
-_FENCE = (
+# Pods reach nothing beyond this machine. Otherwise, packets for a Service that the node does not know yet would leave
+# it, and if another host answered, the connection would stay with that host.
+# The second rule is for the tests themselves, which connect to Services while kube-proxy replaces its rules.
+_FIREWALL = (
     ("mangle", "FORWARD", "-s", PODS, "!", "-d", PODS, "-j", "DROP"),
     ("filter", "OUTPUT", "-d", SERVICES, "-j", "REJECT"),
 )
 
 
 class Node:
-    """The node and its control plane. It outlives the process that starts it, until somebody stops it."""
+    """The node and its control plane. It outlives the process that starts it."""
 
     def __init__(self, root: Path = STATE, binaries: Binaries | None = None) -> None:
         self.root = root
@@ -62,58 +62,54 @@ class Node:
         return ["ctr", "--address", str(self.root / "run" / "containerd.sock"), "--namespace", "k8s.io"]
 
     def find_missing(self) -> list[str]:
-        """What is not there to start a node with, as names of programs."""
+        """Return the names of the programs that a node needs and that are not installed."""
         built = [name for name in self.binaries.missing if name in KUBERNETES_PROGRAMS]
         return [*built, *(name for name in PROGRAMS if shutil.which(name) is None)]
 
     def start(self) -> None:
-        """Start what does not run and wait until the node is ready for pods."""
+        """Start each part that is not running yet, and wait until the node is ready for pods."""
         write_files(self.root)
-        listed = subprocess.run(["ip", "addr", "show", "dev", "lo"], capture_output=True, text=True, check=True).stdout
-        if f"{ADDRESS}/32" not in listed:
-            subprocess.run(["ip", "addr", "add", f"{ADDRESS}/32", "dev", "lo"], check=True)
-        if self._get("policies").pid is None:
-            apply_table(build_table([]))
-        for table, *rule in (*_FENCE, *JUMPS):
-            if not _succeeds(["iptables", "-t", table, "-C", *rule]):
-                subprocess.run(["iptables", "-t", table, "-I", *rule], check=True)
+        self._add_network()
+
         self._start_registry()
         self._start_control_plane()
+
         self._start("containerd", "containerd", "-c", f"{self.root}/containerd.toml")
         self._get("containerd").wait_until(self._serves_pods, _START_S)
         self._load_pause_image()
+
         self._start_node()
         self._get("kubelet").wait_until(self._is_ready, _START_S)
+
         for name, module in (("names", "dns"), ("storage", "storage"), ("policies", "policies")):
             arguments = [f"tests.support.cluster.{module}", str(self.kubeconfig), str(self.root)]
             self._start(name, sys.executable, "-m", *arguments)
 
     def stop(self) -> None:
-        """End everything that belongs to the node, pods first; images stay for the next time."""
+        """End everything that belongs to the node, pods first. Images stay for the next time."""
         everything = ["deploy,sts,ds,job,pod", "--all", "--all-namespaces", "--grace-period=1", "--timeout=60s"]
         _succeeds([*self._kubectl(), "delete", *everything], 90)
+
         for name in ("registry", "policies", "storage", "names", "proxy", "kubelet"):
             self._get(name).stop(_STOP_S)
         proxy = self.binaries.folder / "kube-proxy"
         if proxy.exists():
             _succeeds([str(proxy), f"--config={self.root}/proxy.yaml", "--cleanup"], 60)
+
+        # Containers outlive containerd, so they must end first.
         listed = subprocess.run([*self.containerd, "tasks", "ls", "-q"], capture_output=True, text=True, check=False)
         for task in listed.stdout.split():
             _succeeds([*self.containerd, "tasks", "kill", "--signal", "SIGKILL", task])
         for name in reversed(_STARTED):
             self._get(name).stop(_STOP_S)
+
         mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
         for path in sorted((path for path in mounts if path.startswith(f"{self.root}/")), reverse=True):
             _succeeds(["umount", "--lazy", path])
-        for table, *rule in (*_FENCE, *JUMPS):
-            _succeeds(["iptables", "-t", table, "-D", *rule])
-        for chain in CHAINS.values():
-            for action in ("--flush", "--delete-chain"):
-                _succeeds(["iptables", "-t", "mangle", action, chain])
-        _succeeds(["ip", "link", "delete", "flobc-pods"])
-        _succeeds(["ip", "addr", "delete", f"{ADDRESS}/32", "dev", "lo"])
+        self._remove_network()
+
         self.kubeconfig.unlink(missing_ok=True)  # its address is no longer this machine's
-        for folder in ("etcd", "kubelet", "volumes"):  # a next node begins empty; its images are already there
+        for folder in ("etcd", "kubelet", "volumes"):
             shutil.rmtree(self.root / folder, ignore_errors=True)
 
     def load(self, archive: IO[bytes] | None) -> None:
@@ -143,6 +139,27 @@ class Node:
             built = self.binaries.folder / program
             process.start([str(built) if built.exists() else program, *arguments])
 
+    def _add_network(self) -> None:
+        listed = subprocess.run(["ip", "addr", "show", "dev", "lo"], capture_output=True, text=True, check=True).stdout
+        if f"{ADDRESS}/32" not in listed:
+            subprocess.run(["ip", "addr", "add", f"{ADDRESS}/32", "dev", "lo"], check=True)
+
+        if self._get("policies").pid is None:
+            apply_table(build_table([]))
+        for table, *rule in (*_FIREWALL, *JUMPS):
+            if not _succeeds(["iptables", "-t", table, "-C", *rule]):
+                subprocess.run(["iptables", "-t", table, "-I", *rule], check=True)
+
+    def _remove_network(self) -> None:
+        for table, *rule in (*_FIREWALL, *JUMPS):
+            _succeeds(["iptables", "-t", table, "-D", *rule])
+        for chain in CHAINS.values():
+            for action in ("--flush", "--delete-chain"):
+                _succeeds(["iptables", "-t", "mangle", action, chain])
+
+        _succeeds(["ip", "link", "delete", "flobc-pods"])
+        _succeeds(["ip", "addr", "delete", f"{ADDRESS}/32", "dev", "lo"])
+
     def _start_registry(self) -> None:
         storage = {"filesystem": {"rootdirectory": str(self.root / "registry")}}
         settings = {"version": "0.1", "storage": storage, "http": {"addr": REGISTRY}}
@@ -155,6 +172,7 @@ class Node:
         peers = [f"--listen-peer-urls={_ETCD_PEER}", f"--initial-advertise-peer-urls={_ETCD_PEER}"]
         peers.append(f"--initial-cluster=default={_ETCD_PEER}")
         self._start("etcd", "etcd", "--unsafe-no-fsync", f"--data-dir={self.root}/etcd", *serving, *peers)
+
         self._start(
             "apiserver",
             "kube-apiserver",
@@ -178,6 +196,7 @@ class Node:
             f"--kubelet-certificate-authority={pki}/ca.crt",
         )
         self._get("apiserver").wait_until(self._answers, _START_S)
+
         alone = ["--bind-address=127.0.0.1", "--leader-elect=false"]
         signing = [f"--service-account-private-key-file={pki}/sa.key", f"--root-ca-file={pki}/ca.crt"]
         settings = [f"--kubeconfig={self.root}/controllers.kubeconfig", "--use-service-account-credentials=true"]
@@ -222,8 +241,8 @@ class Node:
 
     def _is_ready(self) -> bool:
         path = 'jsonpath={.status.conditions[?(@.type=="Ready")].status}'
-        asked = [*self._kubectl(), "get", "node", NAME, "--output", path]
-        return subprocess.run(asked, capture_output=True, text=True, check=False).stdout == "True"
+        command = [*self._kubectl(), "get", "node", NAME, "--output", path]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout == "True"
 
     def _load_pause_image(self) -> None:
         """The process that holds a pod's network open, made here: a loop that waits and reaps."""
@@ -234,6 +253,7 @@ class Node:
             (folder / "pause.c").write_text(_PAUSE)
             compiling = ["gcc", "-static", "-Os", "-s", "-o", f"{folder}/pause", f"{folder}/pause.c"]
             subprocess.run(compiling, check=True)
+
             with tarfile.open(folder / "layer.tar", "w") as layer:
                 layer.add(folder / "pause", "pause")
             digest = hashlib.sha256((folder / "layer.tar").read_bytes()).hexdigest()
@@ -246,6 +266,7 @@ class Node:
             manifest = [{"Config": "config.json", "RepoTags": [PAUSE_IMAGE], "Layers": ["layer.tar"]}]
             (folder / "config.json").write_text(json.dumps(config))
             (folder / "manifest.json").write_text(json.dumps(manifest))
+
             with tarfile.open(folder / "image.tar", "w") as image:
                 for part in ("manifest.json", "config.json", "layer.tar"):
                     image.add(folder / part, part)
@@ -271,27 +292,26 @@ def _succeeds(command: list[str], timeout_s: float = 20) -> bool:
 
 
 def main(arguments: list[str]) -> int:
-    """Do what the command line says."""
+    """Run the command, and return the exit code."""
     node = Node()
-    if arguments == ["up"]:
-        missing = node.find_missing()
-        if missing:
-            print(
-                f"A node cannot be started here: {', '.join(missing)} missing; see docs/development/test-cluster.md.",
-                file=sys.stderr,
-            )
+
+    match arguments:
+        case ["up"]:
+            if missing := ", ".join(node.find_missing()):
+                message = f"A node cannot be started here: {missing} missing; see docs/development/test-cluster.md."
+                print(message, file=sys.stderr)
+                return 2
+            node.start()
+            print(node.kubeconfig)
+        case ["down"]:
+            node.stop()
+        case ["load", *archives]:
+            for name in archives:
+                with Path(name).open("rb") as archive:
+                    node.load(archive)
+        case _:
+            print(__doc__, file=sys.stderr)
             return 2
-        node.start()
-        print(node.kubeconfig)
-    elif arguments == ["down"]:
-        node.stop()
-    elif arguments[:1] == ["load"]:
-        for name in arguments[1:]:
-            with Path(name).open("rb") as archive:
-                node.load(archive)
-    else:
-        print(__doc__, file=sys.stderr)
-        return 2
     return 0
 
 

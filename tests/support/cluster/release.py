@@ -32,7 +32,7 @@ POLL_S = 1.0
 LIGHT_TASK = "synthetic:parameters=1000,training_ms=500"
 """For tests that are not about learning. It needs no torch, and leaves the processors to the pods that start."""
 MOVING_BLOCKS = 3
-"""So many more blocks show that the chain has not merely finished what was under way."""
+"""This many more blocks show that the chain has not merely finished what was under way."""
 _FORWARD = re.compile(r"Forwarding from 127\.0\.0\.1:(\d+)")
 _PATIENCE = Timeouts(retry_s=2)
 
@@ -61,20 +61,20 @@ class Release:
         return self._run_helm(folder, values, "template", "--skip-tests")
 
     def set_values(self, *settings: str, timeout_s: float = PATIENCE_S) -> None:
-        """``helm upgrade --reuse-values --set ...``. **Raises** RuntimeError with what Helm said."""
+        """``helm upgrade --reuse-values --set ...``. Raises RuntimeError with Helm's output if that fails."""
         options = ["--reuse-values", f"--timeout={timeout_s:.0f}s", *(f"--set={setting}" for setting in settings)]
         self.cluster.helm("upgrade", self.release, str(CHART), *self._in, *options, program=self._helm)
 
     def read_revision(self) -> int:
-        said = self.cluster.helm("status", self.release, *self._in, "--output", "json", program=self._helm)
-        return int(json.loads(said)["version"])
+        printed = self.cluster.helm("status", self.release, *self._in, "--output", "json", program=self._helm)
+        return int(json.loads(printed)["version"])
 
     def read_arrivals(self) -> dict[int, float]:
         """When the ledger certified each block, in seconds since 1970, from its log."""
-        said = self.kubectl("logs", f"deployment/{self.name}-ledger", "--timestamps")
+        printed = self.kubectl("logs", f"deployment/{self.name}-ledger", "--timestamps")
         return {
             int(match[2]): datetime.fromisoformat(match[1]).timestamp()
-            for match in re.finditer(r"^(\S+) .*block (\d+) is certified", said, re.MULTILINE)
+            for match in re.finditer(r"^(\S+) .*block (\d+) is certified", printed, re.MULTILINE)
         }
 
     def count_restarts(self) -> int:
@@ -85,7 +85,7 @@ class Release:
         self.cluster.helm("rollback", self.release, str(revision), *self._in, program=self._helm)
 
     def test(self) -> str:
-        """``helm test`` with what its pods said. **Raises** RuntimeError with all of that when it fails."""
+        """``helm test`` with the logs of its pods. Raises RuntimeError with them if it fails."""
         return self.cluster.helm("test", self.release, *self._in, "--logs", "--timeout", "5m", program=self._helm)
 
     def uninstall(self) -> str:
@@ -97,8 +97,8 @@ class Release:
 
     def list_objects(self, *kinds: str) -> list[dict[str, Any]]:
         """The release's objects of these kinds, by its label."""
-        asked = (",".join(kinds), *self._in, "--selector", f"app.kubernetes.io/instance={self.release}")
-        actual: list[dict[str, Any]] = self.cluster.read(*asked)["items"]
+        command = (",".join(kinds), *self._in, "--selector", f"app.kubernetes.io/instance={self.release}")
+        actual: list[dict[str, Any]] = self.cluster.read(*command)["items"]
         return actual
 
     def list_ready(self, role: str) -> dict[str, str]:
@@ -140,12 +140,12 @@ class Release:
         return self.wait_until(f"{count} {role} pods ready", lambda: len(self.list_ready(role)) == count)
 
     def wait_for_blocks(self, count: int = MOVING_BLOCKS, timeout_s: float = PATIENCE_S) -> float:
-        """Wait until so many more blocks are there than now, and return how long it took in seconds."""
+        """Wait for this many more blocks, and return how long it took in seconds."""
         height = max(self.read_height(), 0)
         return self.wait_until(f"block {height + count}", lambda: self.read_height() >= height + count, timeout_s)
 
     def read_height(self) -> int:
-        """The height that the release's ledgers tell; -1 while none does."""
+        """The height at the release's ledgers, or -1 while none answers."""
         try:
             head = self.ask(LedgerClient.get_head)
         except (TransientError, RuntimeError):
@@ -153,18 +153,18 @@ class Release:
         return 0 if head is None else head.height
 
     def list_trainers(self, height: int) -> set[bytes]:
-        """Who has updates among those that a block decided."""
+        """The trainers whose updates a block decided."""
         block: Block | None = self.ask(lambda client: client.get_block(height))
         return set() if block is None else {header.trainer for header in block.body.headers}
 
     def ask(self, question: Callable[[LedgerClient], Any]) -> Any:
-        """Ask one ledger. **Raises** TransientError or RuntimeError when none answers."""
+        """Ask one ledger. Raises TransientError or RuntimeError when none answers."""
         with self.reach_ledger() as address, contextlib.closing(LedgerClient((address,), None, _PATIENCE)) as client:
             return question(client)
 
     @contextmanager
     def reach_ledger(self) -> Iterator[str]:
-        """A ledger's address on this machine. **Raises** RuntimeError when no ledger's pod runs."""
+        """A ledger's address on this machine. Raises RuntimeError when no ledger's pod runs."""
         if self.cluster.node is not None:  # its Services are reachable from here, and a forwarded port is slow
             if not self._ledger_host:
                 self._ledger_host = self.cluster.read(f"service/{self.name}-ledger", *self._in)["spec"]["clusterIP"]
@@ -175,7 +175,7 @@ class Release:
 
     @contextmanager
     def forward(self, target: str, port: int) -> Iterator[str]:
-        """``kubectl port-forward`` from a free port, whose address it yields. **Raises** RuntimeError."""
+        """``kubectl port-forward`` from a free port, whose address it yields. Raises RuntimeError."""
         command = [*self.cluster.build_kubectl(), *self._in, "port-forward", target, f":{port}"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
             try:
@@ -206,13 +206,13 @@ class Release:
         return report
 
     def describe(self) -> str:
-        """Pods, the newest events, and the last words of each pod that is not ready."""
-        said = [self.kubectl("get", "pods", "--output", "wide", check=False)]
-        said.append(self.kubectl("get", "events", "--sort-by=.lastTimestamp", check=False)[-4000:])
+        """Pods, the newest events, and the end of the log of each pod that is not ready."""
+        printed = [self.kubectl("get", "pods", "--output", "wide", check=False)]
+        printed.append(self.kubectl("get", "events", "--sort-by=.lastTimestamp", check=False)[-4000:])
         for pod in self.list_objects("pods"):
             name = pod["metadata"]["name"]
-            said.append(f"--- {name}\n{self.kubectl('logs', name, '--all-containers', '--tail=8', check=False)}")
-        return "\n".join(said)
+            printed.append(f"--- {name}\n{self.kubectl('logs', name, '--all-containers', '--tail=8', check=False)}")
+        return "\n".join(printed)
 
     def _run_helm(self, folder: Path, values: dict[str, Any], verb: str, *options: str) -> str:
         file = folder / f"{self.release}.json"  # JSON is YAML too

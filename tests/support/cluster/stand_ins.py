@@ -65,8 +65,11 @@ def _list_instructions(image: Image) -> list[str]:
     for path, rights in image.folders.items():
         owner, mode = rights.split()
         lines.append(f"RUN mkdir -p {path} && chown {owner} {path} && chmod {mode} {path}")
+
+    # This comes after all other commands, which need the programs that it removes.
     if image.shell == "busybox":
         lines.append(_keep_only_listed_programs(image))
+
     settings = {
         "WORKDIR": image.workdir,
         "USER": image.user,
@@ -74,9 +77,10 @@ def _list_instructions(image: Image) -> list[str]:
         "ENTRYPOINT": image.entrypoint,
         "CMD": image.command,
     }
-    lines += [
-        f"{key} {value if isinstance(value, str) else json.dumps(value)}" for key, value in settings.items() if value
-    ]
+    for instruction, value in settings.items():
+        if value:
+            argument = value if isinstance(value, str) else json.dumps(value)
+            lines.append(f"{instruction} {argument}")
     return [*lines, f"LABEL {LABEL}=true"]
 
 
