@@ -183,7 +183,7 @@ def _open_topic(
     def attempt() -> None:
         # Only the log needs one order. The records of an update stay in order with any number of partitions.
         ensure_topic(settings, name, partitions, retention_s, is_exact=label == "log")
-        opened.append(KafkaTopic(settings, name, meter=loop.metrics, label=label, forgets=label == "updates"))
+        opened.append(KafkaTopic(settings, name, meter=loop.metrics, label=label, is_lossy=label == "updates"))
 
     return opened[0] if loop.wait_for("Kafka", attempt) else None
 

@@ -61,8 +61,8 @@ def impatient(address: str, **changes: float) -> KafkaSettings:
 
 
 @contextmanager
-def opened(settings: KafkaSettings, name: str, *, forgets: bool = False) -> Iterator[KafkaTopic]:
-    topic = keep_trying(lambda: KafkaTopic(settings, name, forgets=forgets))
+def opened(settings: KafkaSettings, name: str, *, is_lossy: bool = False) -> Iterator[KafkaTopic]:
+    topic = keep_trying(lambda: KafkaTopic(settings, name, is_lossy=is_lossy))
     try:
         yield topic
     finally:
@@ -396,7 +396,7 @@ def test_a_reader_follows_added_partitions_unless_it_reads_a_log(
     settings = KafkaSettings(kafka_address)
     ensure_topic(settings, name, 1, 600)
     with (
-        opened(settings, name, forgets=True) as reader,
+        opened(settings, name, is_lossy=True) as reader,
         opened(settings, name) as log,
         closing(KafkaAdminClient(bootstrap_servers=kafka_address)) as admin,
     ):

@@ -60,7 +60,7 @@ def test_a_writers_clock_does_not_matter(settings: KafkaSettings, name: str, hou
     """By its own clock Kafka would refuse the one from ahead, and drop at once the one from behind."""
     ensure_topic(settings, name, 1, DAY_S)
     write_with_wrong_clock(settings, name, hours)
-    topic = KafkaTopic(settings, name, forgets=True)
+    topic = KafkaTopic(settings, name, is_lossy=True)
     assert [entry.value for entry in read_entries(topic, 1)] == [b"record"]
     assert abs(time.time() * 1000 - topic._newest_ms) < HOUR_MS
     topic.close(1)
@@ -77,7 +77,7 @@ def test_a_topic_that_forgets_drops_whole_segments_in_time(
 
 def test_a_reader_passes_over_what_kafka_dropped(settings: KafkaSettings, admin: KafkaAdminClient, name: str) -> None:
     ensure_topic(settings, name, 1, DAY_S)
-    topic = KafkaTopic(settings, name, forgets=True)
+    topic = KafkaTopic(settings, name, is_lossy=True)
     append_all(topic, [(b"key", b"%d" % number) for number in range(5)])
     admin.delete_records({TopicPartition(name, 0): 3})
     assert topic.starts() == {0: 3}
@@ -93,9 +93,9 @@ def test_a_topic_made_anew_under_its_name_is_told(
     """Its offsets are another log's: reading on would skip its first records."""
     monkeypatch.setattr("flobc.adapters.kafka.topic._PAUSE_S", 60.0 if is_reading else 0.0)
     ensure_topic(settings, name, 1, None)
-    complete, forgetful = KafkaTopic(settings, name), KafkaTopic(settings, name, forgets=True)
+    complete, lossy = KafkaTopic(settings, name), KafkaTopic(settings, name, is_lossy=True)
     append_all(complete, [(b"key", b"old %d" % number) for number in range(3)])
-    assert len(read_entries(complete, 3)) == len(read_entries(forgetful, 3)) == 3
+    assert len(read_entries(complete, 3)) == len(read_entries(lossy, 3)) == 3
     actual: list[bytes] = []
     failures: list[FlobcError] = []
 
@@ -108,7 +108,7 @@ def test_a_topic_made_anew_under_its_name_is_told(
 
     def read_forgetful() -> None:
         while len(actual) < 8:
-            actual.extend(entry.value for entry in keep_trying(lambda: forgetful.read(0.5)))
+            actual.extend(entry.value for entry in keep_trying(lambda: lossy.read(0.5)))
 
     threads = [threading.Thread(target=target, daemon=True) for target in (read_complete, read_forgetful)]
     if is_reading:
@@ -123,7 +123,7 @@ def test_a_topic_made_anew_under_its_name_is_told(
     assert isinstance(failures[0], DataError)
     assert "was deleted since this node opened it" in str(failures[0])
     complete.close(1)
-    forgetful.close(1)
+    lossy.close(1)
 
 
 def test_a_process_whose_next_consumer_gets_nothing_either_ends(

@@ -12,7 +12,7 @@ from functools import partial
 from kafka import TopicPartition, errors  # type: ignore[import-untyped]
 from kafka.admin import ConfigResource, KafkaAdminClient  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.connection import KafkaSettings, in_our_words, open_client, to_ms
+from flobc.adapters.kafka.connection import KafkaSettings, open_client, to_ms, translating_errors
 from flobc.adapters.kafka.topic_settings import (
     BROKERS_CHOICE,
     COPIES,
@@ -231,7 +231,7 @@ def list_volumes(settings: KafkaSettings) -> list[Usage]:
 
 @contextlib.contextmanager
 def _asking(settings: KafkaSettings, what: str) -> Iterator[KafkaAdminClient]:
-    with contextlib.closing(open_client(KafkaAdminClient, settings)) as admin, in_our_words(settings, what):
+    with contextlib.closing(open_client(KafkaAdminClient, settings)) as admin, translating_errors(settings, what):
         yield admin
 
 

@@ -232,7 +232,7 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
             report_throttling(opened[-1], settings.on_throttle)
         return opened[-1]
 
-    with in_our_words(settings, "connect"):
+    with translating_errors(settings, "connect"):
         try:
             return kind(kafka_client=open_connections, **{**settings.build_options(), **options})
         except BaseException:
@@ -244,7 +244,7 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
 
 
 @contextlib.contextmanager
-def in_our_words(settings: KafkaSettings, what: str) -> Iterator[None]:
+def translating_errors(settings: KafkaSettings, what: str) -> Iterator[None]:
     """Context manager: translate the library's errors with ``explain_error``."""
     try:
         yield

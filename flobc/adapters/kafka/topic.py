@@ -24,9 +24,9 @@ from flobc.adapters.kafka.connection import (
     MAX_RECORD_BYTES,
     KafkaSettings,
     find_partition,
-    in_our_words,
     open_client,
     to_ms,
+    translating_errors,
 )
 from flobc.adapters.kafka.download_progress import DownloadProgress
 from flobc.adapters.kafka.patches import get_topic_id, read_traces, skip_compressed, write_traces
@@ -64,14 +64,14 @@ class KafkaTopic:
 
     - ``name``: the topic's name, without the prefix of ``settings``.
     - ``meter``, ``label``: where to record metrics, and the topic's name in them.
-    - ``forgets``: whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
+    - ``is_lossy``: whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
       again is read from its start. If not, both cases are errors, because a complete log must not miss any record.
 
     **Raises** TransientError if Kafka does not answer or the topic does not exist yet, UsageError if access is refused.
     """
 
     def __init__(
-        self, settings: KafkaSettings, name: str, meter: Meter = SILENCE, label: str = "", *, forgets: bool = False
+        self, settings: KafkaSettings, name: str, meter: Meter = SILENCE, label: str = "", *, is_lossy: bool = False
     ) -> None:
         self._meter = meter
         self._label = label
@@ -83,7 +83,7 @@ class KafkaTopic:
         self._report_throttle = settings.on_throttle
         self._paused_until_s = 0.0
         self._settings = replace(settings, on_throttle=self._on_reader_throttle)
-        self._forgets = forgets
+        self._is_lossy = is_lossy
         self._stretch = 1
         self._opened_s = time.monotonic()
         self._download = DownloadProgress()
@@ -169,7 +169,7 @@ class KafkaTopic:
         if self._stretch > 1 and not self._is_receiving and time.monotonic() - self._opened_s > _STRETCHED_S:
             self._reopen(self._stretch // 2)
         begun_s = time.monotonic()
-        with in_our_words(self._settings, f"read {self._topic}"):
+        with translating_errors(self._settings, f"read {self._topic}"):
             self._follow_partitions()
             entries = self._poll(timeout_s)
         self._download.on_poll(begun_s, has_records=bool(entries))
@@ -195,7 +195,7 @@ class KafkaTopic:
             try:
                 self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
             except TransientError:
-                if not self._forgets:
+                if not self._is_lossy:
                     self.require_unchanged()  # nor a deleted topic from one without a leader
                 raise
         # a record without a value is not ours; the caller rejects it as empty
@@ -210,7 +210,7 @@ class KafkaTopic:
 
         A complete log keeps its one partition, because its records need one order.
         """
-        if not self._forgets or time.monotonic() - self._counted_s < _PAUSE_S:
+        if not self._is_lossy or time.monotonic() - self._counted_s < _PAUSE_S:
             return
         self._counted_s = time.monotonic()
         count = len(self._consumer.partitions_for_topic(self._topic))
@@ -227,7 +227,7 @@ class KafkaTopic:
         except (OffsetOutOfRangeError, LogTruncationError) as error:
             if self._is_same_topic():
                 lost = error.divergent_offsets if isinstance(error, LogTruncationError) else error.args[0]
-                if not self._forgets:
+                if not self._is_lossy:
                     number = next(iter(lost)).partition
                     raise LogLostError(
                         f"Kafka at {self._settings.address} no longer has the next records of {self._topic} "
@@ -261,7 +261,7 @@ class KafkaTopic:
         if not topic_id or topic_id == self.topic_id:
             return True
         if self.topic_id:
-            if not self._forgets:
+            if not self._is_lossy:
                 raise self._build_loss()
             logger.warning("The topic %s was deleted and made again; reading it from its first record.", self._topic)
             self.seek({})
@@ -270,7 +270,7 @@ class KafkaTopic:
 
     def require_unchanged(self) -> None:
         """Check that this is still the topic that was opened. **Raises** LogLostError, TransientError."""
-        with in_our_words(self._settings, f"find {self._topic}"):
+        with translating_errors(self._settings, f"find {self._topic}"):
             names = self._consumer.topics()  # also updates the topic's id
         if self._topic not in names or not is_same_topic(self.topic_id, get_topic_id(self._consumer, self._topic)):
             raise self._build_loss()
@@ -384,7 +384,7 @@ class KafkaTopic:
 
     def _ask_for_offsets(self, ask: Callable[..., Mapping[TopicPartition, int]], what: str) -> dict[int, int]:
         try:
-            with in_our_words(self._settings, what):
+            with translating_errors(self._settings, what):
                 offsets = ask(self._partitions, to_ms(self._settings.request_timeout_s))
         except KeyError as error:  # the library's answer if only some partitions have a leader
             raise TransientError(
@@ -410,7 +410,7 @@ class KafkaTopic:
         self.close(_ACKNOWLEDGED_S)
 
     def _list_partitions(self) -> list[TopicPartition]:
-        with in_our_words(self._settings, f"find {self._topic}"):
+        with translating_errors(self._settings, f"find {self._topic}"):
             partitions: set[int] | None = self._consumer.partitions_for_topic(self._topic)
             if not partitions:
                 refuse_other_prefix(self._settings, self._name, self._consumer.topics())
@@ -433,7 +433,7 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
     timeout_ms = to_ms(settings.request_timeout_s)
     with (
         contextlib.closing(_open_consumer(settings, DownloadProgress())) as consumer,
-        in_our_words(settings, f"read {name}"),
+        translating_errors(settings, f"read {name}"),
     ):
         consumer.assign([partition])
         end = consumer.end_offsets([partition], timeout_ms)[partition]

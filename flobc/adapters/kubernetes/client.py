@@ -87,7 +87,7 @@ def _load(kubeconfig: str | None, context: str | None) -> tuple[client.Configura
 
 
 @contextmanager
-def in_our_words(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
+def translating_errors(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
     """Translate the API's errors. ``rights`` is the page that lists the required rights.
 
     **Raises** TransientError when a retry may help, otherwise UsageError.
@@ -198,7 +198,7 @@ class PodForward:
 
     @contextmanager
     def _connect(self, pod: str) -> Iterator[socket.socket]:
-        with in_our_words(f"forward a port of the pod {pod}", self._rights):
+        with translating_errors(f"forward a port of the pod {pod}", self._rights):
             request = self._cluster.copy_core().connect_get_namespaced_pod_portforward
             forward = portforward(request, pod, self._namespace, ports=str(self._port))
         with contextlib.closing(forward):
@@ -215,7 +215,7 @@ class PodForward:
         return self._pod
 
     def _list_ready(self) -> list[str]:
-        with in_our_words(f"list the pods of {self._namespace}", self._rights):
+        with translating_errors(f"list the pods of {self._namespace}", self._rights):
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={self._role}",

@@ -21,8 +21,8 @@ from flobc.adapters.kubernetes.client import (
     Cluster,
     PodForward,
     PodProxy,
-    in_our_words,
     is_ready,
+    translating_errors,
 )
 from flobc.adapters.kubernetes.pod_problems import describe_problem
 from flobc.errors import TransientError, UsageError
@@ -126,7 +126,7 @@ class Release:
 
     def read_config_map(self, name: str) -> ConfigMap:
         """Return a ConfigMap of the release's namespace."""
-        with in_our_words(f"read the ConfigMap {name}", RELEASE_RIGHTS):
+        with translating_errors(f"read the ConfigMap {name}", RELEASE_RIGHTS):
             found = self.cluster.core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
         return ConfigMap(found.data or {}, found.metadata.annotations or {})
 
@@ -136,7 +136,7 @@ class Release:
 
     def find_refusal(self, workload: Workload) -> str | None:
         """Return why Kubernetes last refused to create a pod of this workload, such as for a quota."""
-        with in_our_words(f"list the events of {self.namespace}", RELEASE_RIGHTS):
+        with translating_errors(f"list the events of {self.namespace}", RELEASE_RIGHTS):
             events = self.cluster.core.list_namespaced_event(
                 self.namespace, field_selector="reason=FailedCreate", _request_timeout=TIMEOUT_S
             ).items
@@ -175,7 +175,7 @@ class Release:
 
     def run(self, pod: Pod, command: Sequence[str], timeout_s: float) -> Output:
         """Run a command in a pod's main container, as ``kubectl exec`` does. Thread-safe."""
-        with in_our_words(f"run a command in the pod {pod.name}", RELEASE_RIGHTS):
+        with translating_errors(f"run a command in the pod {pod.name}", RELEASE_RIGHTS):
             session = stream(
                 self.cluster.copy_core().connect_get_namespaced_pod_exec,
                 pod.name,
@@ -202,7 +202,7 @@ class Release:
         return sets + self._list("Deployments", apps.list_namespaced_deployment)
 
     def _list(self, kind: str, request: Any) -> list[Any]:
-        with in_our_words(f"list the {kind} of {self.namespace}", RELEASE_RIGHTS):
+        with translating_errors(f"list the {kind} of {self.namespace}", RELEASE_RIGHTS):
             found = request(self.namespace, label_selector=f"{INSTANCE}={self.name}", _request_timeout=TIMEOUT_S)
         return [each for each in found.items if each.metadata.labels.get(_CHART) in ("flobc", _SITE_CHART)]
 

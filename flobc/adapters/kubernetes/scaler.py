@@ -13,7 +13,7 @@ from datetime import datetime
 from subprocess import PIPE
 from typing import Any
 
-from flobc.adapters.kubernetes.client import COMPONENT, GROUP, INSTANCE, PARTY, TIMEOUT_S, Cluster, in_our_words
+from flobc.adapters.kubernetes.client import COMPONENT, GROUP, INSTANCE, PARTY, TIMEOUT_S, Cluster, translating_errors
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
 from flobc.protocol.params import MAX_VALIDATORS
@@ -100,7 +100,7 @@ class KubernetesScaler:
 
         name = found.scaled.metadata.name
         pods = replicas // found.nodes_per_pod - found.group_pods
-        with in_our_words(f"scale {name}"):
+        with translating_errors(f"scale {name}"):
             self._cluster.apps.patch_namespaced_stateful_set_scale(
                 name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
             )
@@ -116,7 +116,7 @@ class KubernetesScaler:
         return all(_is_ready(workload) for workload in (found.scaled, *found.groups))
 
     def _find(self, role: ScaledRole) -> _StatefulSets:
-        with in_our_words(f"list the StatefulSets of {self._namespace}"):
+        with translating_errors(f"list the StatefulSets of {self._namespace}"):
             listed = self._cluster.apps.list_namespaced_stateful_set(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={role}",
@@ -141,7 +141,7 @@ class KubernetesScaler:
         return _StatefulSets(listed[0], groups)
 
     def _find_autoscaler(self, name: str) -> str | None:
-        with in_our_words(f"list the autoscalers of {self._namespace}"):
+        with translating_errors(f"list the autoscalers of {self._namespace}"):
             listed = self._cluster.autoscaling.list_namespaced_horizontal_pod_autoscaler(
                 self._namespace, _request_timeout=TIMEOUT_S
             ).items
@@ -224,7 +224,7 @@ class PodMeter:
 
     def _list_pods(self) -> tuple[dict[str, str], set[str]]:
         """Return the role of each pod of the release, by the pod's name, and the nodes on which these pods run."""
-        with in_our_words(f"list the pods of {self._namespace}"):
+        with translating_errors(f"list the pods of {self._namespace}"):
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace, label_selector=f"{INSTANCE}={self._release}", _request_timeout=TIMEOUT_S
             ).items
@@ -235,7 +235,7 @@ class PodMeter:
         )
 
     def _read_summary(self, node: str) -> dict[str, Any]:
-        with in_our_words(f"read the usage of node {node}"):
+        with translating_errors(f"read the usage of node {node}"):
             answer = self._cluster.core.connect_get_node_proxy_with_path(
                 node, "stats/summary", _preload_content=False, _request_timeout=TIMEOUT_S
             )
@@ -246,7 +246,7 @@ class PodMeter:
         return dict(summary)
 
     def _read_cores(self, node: str) -> int:
-        with in_our_words(f"look at node {node}"):
+        with translating_errors(f"look at node {node}"):
             described = self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S)
         return int(described.status.capacity["cpu"])
 

@@ -23,7 +23,7 @@ from urllib.parse import quote, unquote
 from kubernetes.client import AuthenticationV1Api, V1SelfSubjectReview
 from kubernetes.client.exceptions import ApiException
 
-from flobc.adapters.kubernetes.client import RETRY_S, SITE_RIGHTS, TIMEOUT_S, Cluster, PodForward, in_our_words
+from flobc.adapters.kubernetes.client import RETRY_S, SITE_RIGHTS, TIMEOUT_S, Cluster, PodForward, translating_errors
 from flobc.adapters.kubernetes.study_pods import CACHE_S
 from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.ports.sites import Queue, SiteClient
@@ -53,7 +53,7 @@ class ConfigMapInbox:
         requests, read_s = self._cached.get(queue, ({}, -math.inf))
         if self._clock() - read_s >= CACHE_S:
             name = self._get_name(queue)
-            with in_our_words(f"read the ConfigMap {name}", SITE_RIGHTS):
+            with translating_errors(f"read the ConfigMap {name}", SITE_RIGHTS):
                 found = self._core.read_namespaced_config_map(name, self._namespace, _request_timeout=TIMEOUT_S)
             requests = {key: base64.b64decode(value) for key, value in (found.binary_data or {}).items()}
             self._cached[queue] = (requests, self._clock())
@@ -64,7 +64,7 @@ class ConfigMapInbox:
 
     def read_user(self) -> str:
         """Return the name by which the cluster knows this client, or an empty text."""
-        with in_our_words("ask for the user's name", SITE_RIGHTS), suppress(ApiException):
+        with translating_errors("ask for the user's name", SITE_RIGHTS), suppress(ApiException):
             api = AuthenticationV1Api(self._core.api_client)
             review: Any = api.create_self_subject_review(V1SelfSubjectReview(), _request_timeout=TIMEOUT_S)
             return str(review.status.user_info.username)
@@ -82,7 +82,7 @@ class ConfigMapInbox:
         """Change one key, so that concurrent writers do not overwrite each other's."""
         name = self._get_name(queue)
         self._cached.pop(queue, None)
-        with in_our_words(f"change the ConfigMap {name}", SITE_RIGHTS):
+        with translating_errors(f"change the ConfigMap {name}", SITE_RIGHTS):
             try:
                 self._core.patch_namespaced_config_map(
                     name, self._namespace, {"binaryData": {key: value}}, _request_timeout=TIMEOUT_S

@@ -18,7 +18,7 @@ from typing import Any
 
 from kubernetes.client.exceptions import ApiException
 
-from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, SITE_RIGHTS, TIMEOUT_S, Cluster, in_our_words
+from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, SITE_RIGHTS, TIMEOUT_S, Cluster, translating_errors
 from flobc.adapters.kubernetes.pod_problems import describe_problem
 from flobc.errors import UsageError
 from flobc.ports.sites import EXIT_NO_PROXY, EXIT_NOT_ISOLATED, PROXY_PORT, Assignment, Proxy
@@ -120,7 +120,7 @@ class PodRunner:
         pod["spec"]["containers"][0]["env"] += [{"name": name, "value": value} for name, value in variables]
         self._stopping.discard(assignment.name)
         self._listed_s = -math.inf  # also after an error, because the pod may exist nevertheless
-        with in_our_words(f"create the pod {pod['metadata']['name']}", SITE_RIGHTS):
+        with translating_errors(f"create the pod {pod['metadata']['name']}", SITE_RIGHTS):
             self._core.create_namespaced_pod(self._site.namespace, pod, _request_timeout=TIMEOUT_S)
 
     def stop(self, name: str) -> None:
@@ -128,7 +128,7 @@ class PodRunner:
         if name in self._stopping:
             return
         pod = self._get_pod_name(name)
-        with in_our_words(f"delete the pod {pod}", SITE_RIGHTS):
+        with translating_errors(f"delete the pod {pod}", SITE_RIGHTS):
             try:
                 self._core.delete_namespaced_pod(pod, self._site.namespace, _request_timeout=TIMEOUT_S)
             except ApiException as error:
@@ -143,7 +143,7 @@ class PodRunner:
     def _refresh(self) -> None:
         # Not by the labels of the values, which an upgrade may change while the earlier pods still run.
         selector = ",".join(f"{key}={self._template['metadata']['labels'][key]}" for key in (INSTANCE, COMPONENT))
-        with in_our_words(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
+        with translating_errors(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
             pods = self._core.list_namespaced_pod(
                 self._site.namespace, label_selector=selector, _request_timeout=TIMEOUT_S
             ).items
@@ -169,7 +169,7 @@ class PodRunner:
         return known if known is not None and known[0] == pod.status.phase else (pod.status.phase, now_s)
 
     def _has_claim(self, name: str) -> bool:
-        with in_our_words(f"read the PersistentVolumeClaim {name}", SITE_RIGHTS):
+        with translating_errors(f"read the PersistentVolumeClaim {name}", SITE_RIGHTS):
             try:
                 self._core.read_namespaced_persistent_volume_claim(
                     name, self._site.namespace, _request_timeout=TIMEOUT_S

@@ -330,7 +330,7 @@ class RemoteReader(LedgerReader):
     ) -> None:
         super().__init__(addresses, tls, genesis)
         quick = replace(kafka, fetch_wait_s=0.01)  # a seek waits for the fetch that is under way
-        self._topic_payloads = TopicPayloads(lambda: KafkaTopic(quick, get_topic_names(self.genesis)[1], forgets=True))
+        self._topic_payloads = TopicPayloads(lambda: KafkaTopic(quick, get_topic_names(self.genesis)[1], is_lossy=True))
         self._kafka = kafka
         self._log_id: bytes | None = None
 

@@ -25,7 +25,7 @@ def open_heartbeats(settings: KafkaSettings, federation_id: bytes) -> Topic:
     """Return the topic of heartbeats, and create it if it does not exist. **Raises** TransientError, UsageError."""
     name = f"flobc.{federation_id.hex()[:16]}.heartbeats"
     ensure_topic(settings, name, 1, _RETENTION_S)
-    return KafkaTopic(settings, name, forgets=True)
+    return KafkaTopic(settings, name, is_lossy=True)
 
 
 class PresenceLink:
