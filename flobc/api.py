@@ -67,8 +67,10 @@ def run(
     Returns:
         The history, the decision on each update, and the trained model.
 
-    **Raises** UsageError if a name or value is invalid, would have no effect, or contradicts the run in ``directory``;
-    DataError if data is missing or malformed; FlobcError if the chain stops before its last round.
+    Raises:
+        UsageError: If a name or value is invalid, would have no effect, or contradicts the run in ``directory``.
+        DataError: If data is missing or malformed.
+        FlobcError: If the chain stops before its last round.
 
     Examples:
         >>> from flobc import run
@@ -85,15 +87,30 @@ def run(
         [0, 0, 3, 3, 3, 3, 3, 3]
     """
     _validate_types(settings, task, scenario, callbacks, observer)
-    given = {**(settings.given if settings else {}), **read_values(parameters, ("scenario", "directory", "callbacks"))}
+
+    given = dict(settings.given) if settings else {}
+    given |= read_values(parameters, ("scenario", "directory", "callbacks"))
     if isinstance(task, str):
         given["task"] = task
         task = None
+
     root = _to_path(directory)
-    simulation = None if scenario is None else load_simulation(scenario, given, task=task)
-    resolved = resolve(given, task, root) if simulation is None else (simulation.settings, simulation.task)
+    if scenario is None:
+        simulation = None
+        resolved_settings, resolved_task = resolve(given, task, root)
+    else:
+        simulation = load_simulation(scenario, given, task=task)
+        resolved_settings = simulation.settings
+        resolved_task = simulation.task
+
     return run_chain(
-        *resolved, is_named=task is None, simulation=simulation, directory=root, callbacks=callbacks, observer=observer
+        resolved_settings,
+        resolved_task,
+        is_named=task is None,
+        simulation=simulation,
+        directory=root,
+        callbacks=callbacks,
+        observer=observer,
     )
 
 
@@ -129,9 +146,11 @@ def verify(
     Returns:
         What was checked.
 
-    **Raises** VerificationError if the chain is invalid, or data for a check is missing. ``height`` and ``rule`` say
-    where. It raises DataError if there is no chain at a location; UsageError if an argument is invalid, or a check
-    needs a rule that is not allowed.
+    Raises:
+        VerificationError: If the chain is invalid, or data for a check is missing. Its ``height`` and ``rule`` say
+            where.
+        DataError: If there is no chain at a location.
+        UsageError: If an argument is invalid, or a check needs a rule that is not allowed.
 
     Examples:
         >>> from flobc import run, verify
@@ -142,25 +161,33 @@ def verify(
         Traceback (most recent call last):
         flobc.errors.VerificationError: ... not the expected 0000...
     """
-    if not locations:
-        raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
-    for location in locations:
-        _require_type("A location", location, (str, PathLike), "a path or an address; give several as verify(*paths)")
-        if is_model_folder(path := expand_path(str(location))) or is_study_folder(path):
-            raise UsageError(f"{path} has files of a model or a study; check it with the command: flobc verify")
-    pinned = None if head is None else digest().read("head", spell(head))
-    expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
-    _allow(allow_rules)
+    _validate_locations(locations)
+    expected_head = None if head is None else digest().read("head", spell(head))
+    expected_chain_id = None if chain_id is None else digest().read("chain_id", spell(chain_id))
+    _allow_rules(allow_rules)
+
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader), plugins.explaining_changed_functions(reader.genesis.params):
-        require_chain_id(reader.genesis, expected)
-        report = verify_segments(segments, full=full, head=pinned)
+        require_chain_id(reader.genesis, expected_chain_id)
+        report = verify_segments(segments, full=full, head=expected_head)
+
     require_complete(report)
     return report
 
 
-def _allow(rules: _Rule | Sequence[_Rule]) -> None:
+def _validate_locations(locations: Sequence[Path | str]) -> None:
+    if not locations:
+        raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
+
+    for location in locations:
+        _require_type("A location", location, (str, PathLike), "a path or an address; give several as verify(*paths)")
+        path = expand_path(str(location))
+        if is_model_folder(path) or is_study_folder(path):
+            raise UsageError(f"{path} has files of a model or a study; check it with the command: flobc verify")
+
+
+def _allow_rules(rules: _Rule | Sequence[_Rule]) -> None:
     listed = [rules] if isinstance(rules, str) or callable(rules) else rules
     plugins.allow_rules(plugins.pin_function(rule) if callable(rule) else rule for rule in listed)
 
@@ -170,7 +197,9 @@ def _validate_types(settings: object, task: object, scenario: object, callbacks:
     _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
     _require_type("task", task, (str, Task), _TASK)
     _require_type("observer", observer, Observer, "an Observer")
-    if not callable(callbacks) and not (isinstance(callbacks, Sequence) and all(map(callable, callbacks))):
+
+    is_list_of_functions = isinstance(callbacks, Sequence) and all(map(callable, callbacks))
+    if not callable(callbacks) and not is_list_of_functions:
         raise UsageError(f"callbacks must be a function or a list of functions, not {callbacks!r}.")
 
 

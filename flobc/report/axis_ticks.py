@@ -4,16 +4,27 @@ from __future__ import annotations
 
 import math
 
+_TOLERANCE = 1e-9
+"""Keeps the rounding error of a division from adding a tick."""
+
 
 def list_ticks(low: float, high: float, steps: int = 4) -> list[float]:
-    """Return round numbers from below ``low`` to above ``high``. At most ``steps`` of their steps fit in between.
+    """Return evenly spaced round numbers that cover a range.
 
-    >>> list_ticks(0.12, 0.88)
-    [0.0, 0.2, 0.4, 0.6, 0.8, 1.0]
+    Args:
+        low: The first tick is at or below this number.
+        high: The last tick is at or above this number.
+        steps: At most this many steps between ticks fit between ``low`` and ``high``.
+
+    Examples:
+        >>> list_ticks(0.12, 0.88)
+        [0.0, 0.2, 0.4, 0.6, 0.8, 1.0]
     """
-    rough = (high - low) / steps
-    size = 10.0 ** math.floor(math.log10(rough))
-    step = next(size * factor for factor in (1, 2, 2.5, 5, 10) if size * factor >= rough * (1 - 1e-9))
-    first = math.floor(low / step + 1e-9)
-    last = math.ceil(high / step - 1e-9)
-    return [float(f"{number * step:.12g}") for number in range(first, last + 1)]
+    min_step = (high - low) / steps
+    magnitude = 10.0 ** math.floor(math.log10(min_step))
+    round_steps = [magnitude * factor for factor in (1, 2, 2.5, 5, 10)]
+    step = next(step for step in round_steps if step >= min_step * (1 - _TOLERANCE))
+
+    first = math.floor(low / step + _TOLERANCE)
+    last = math.ceil(high / step - _TOLERANCE)
+    return [float(f"{number * step:.12g}") for number in range(first, last + 1)]  # 0.6, not 0.6000000000000001

@@ -48,17 +48,41 @@ SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
 _DIRECTIONS = {"loss": False, "perplexity": False, "accuracy": True, "dice": True, "r2": True}
 """Whether higher is better, for the test results that tasks have without being the chain's metric."""
-_S_MS = 1000
+_SECOND_MS = 1000
+MAX_TRAINERS = 20
+"""Largest number of trainers in the table and in the picture. The CSV and JSON files list all trainers."""
+
+_Curves = list[tuple[str, Sequence[float | None]]]
+"""The name of each line of a chart, with its value at each block, or None where it has none."""
 
 
 @dataclass(frozen=True)
 class ChainSummary:
     """All data of the report.
 
-    ``outcomes`` counts the updates. ``statement`` is a sentence if the chain can have no statement.
-    ``trust`` has each trainer's share of all trust after each block, with None before it joined. ``epsilons`` has what
-    each trainer spent, if the chain uses differential privacy. ``virtual_ms`` has the virtual time at which each block
-    of a simulation was certified. The caller adds ``study_facts``, because they need more than the log.
+    Attributes:
+        chain: The chain id, in hex.
+        head: The digest of the newest header, in hex.
+        task: The task's name in the genesis.
+        metric: The metric that validators certify, if the genesis names one.
+        validators: The number of validators at the head.
+        scheme: The synchronisation scheme at the head.
+        policy: The trust policy at the head.
+        rule: The aggregation rule at the head.
+        readers: Which parties can read the updates, in words.
+        blocks: One row per block.
+        trainers: One row per trainer, sorted by name.
+        outcomes: How many updates had each outcome, the most common first.
+        notices: Sentences about problems that the chain shows.
+        statement: The trainers' contributions, or a sentence that says why this chain has none.
+        annotations: The names of nodes, sites and attacks.
+        trust: Each trainer's share of all trust after each block, with None before it joined.
+        epsilons: The privacy budget that each trainer spent, if the chain uses differential privacy.
+        virtual_ms: For a simulation, the virtual time at which each block was certified, by height.
+        sites: The test results at each site, if the run stored them.
+        masks: Sample masks of a segmentation, if the run stored them.
+        site_table: What the chain shows of each site.
+        study_facts: Names and values that describe a study. The caller adds them, because they need more than the log.
     """
 
     chain: str
@@ -89,28 +113,46 @@ class ChainSummary:
         return self.annotations.get_name(key)
 
 
+@dataclass(frozen=True)
+class _BlockChart:
+    """A chart over the heights of the chain. ``name`` is its file's, and ``factor`` converts values to ``unit``."""
+
+    name: str
+    title: str
+    unit: str
+    curves: _Curves
+    factor: int = 1
+
+
 def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annotations) -> tuple[str, ...]:
     absent = compute_attendance(state.params, state.core).list_notices()
     return tuple(list_sentences(watch.list_notices() + absent, annotations))
 
 
 def read_summary(reader: ChainReader, path: Path | None, progress: Progress | None = None) -> ChainSummary:
-    """Read a chain's log and return the data of its report.
+    """Replay a chain's log and return the data of its report.
 
-    ``progress`` is called after each block with the number of finished blocks and of all blocks.
-    **Raises** DataError if the chain is damaged, or if its log lacks the records of the newest blocks.
+    Args:
+        reader: The chain, with its whole log.
+        path: Where the chain is stored, to find the names and results beside it. None for a chain at ledgers.
+        progress: Called after each block with the number of finished blocks and of all blocks.
+
+    Raises:
+        DataError: If the chain is damaged, or its log lacks the records of the newest blocks.
     """
     genesis = reader.genesis
     state = reader.begin()
+    start = state.height
     tests = reader.tests()
+    annotations = read_annotations(reader, path)
+
     rows: list[BlockSummary] = []
     trust: list[dict[bytes, float]] = []
     totals = TrainerTotals()
     outcomes: Counter[str] = Counter()
     tally = contribution.ContributionTotals(genesis)
-    start = state.height
-    annotations = read_annotations(reader, path)
     watch = NoticeWatch(state.params, sites=annotations.sites)
+
     log_bytes = 0
     for step in fold_log(state, reader.records()):
         log_bytes += len(step.record)
@@ -120,16 +162,19 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
         block = step.committed
         if block is None:
             continue
+
         rows.append(summarize_block(genesis, block, log_bytes, tests.get(block.height)))
         trust.append(get_trust_shares(state))
         totals.add(block)
         outcomes.update(map(explain_outcome, block.body.decisions))
         watch.add(block)
         tally.add(contribution.estimate_block(block))
+
         log_bytes = 0
         if progress is not None:
             progress(block.height, reader.height)
     _require_whole_log(reader, state.height)
+
     keys = annotations.sort_by_name(state.core.trainers)
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
@@ -159,7 +204,10 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
 def _build_statement(
     tally: contribution.ContributionTotals, state: ChainState, start: int
 ) -> contribution.Statement | str:
-    return contribution.find_obstacle(state.params) or tally.build_statement(1, state.height, range(1, start + 1))
+    obstacle = contribution.find_obstacle(state.params)
+    if obstacle:
+        return obstacle
+    return tally.build_statement(1, state.height, range(1, start + 1))
 
 
 def _require_whole_log(reader: ChainReader, log_height: int) -> None:
@@ -176,52 +224,59 @@ def _load_virtual_times(path: Path) -> dict[int, int]:
     def read(results: Any) -> dict[int, int]:
         return {int(row["height"]): int(row["virtual_ms"]) for row in results["rounds"]}
 
-    return (load_json(path / SIMULATED, read, "delete it, or repeat the simulation") or {}) if path.is_dir() else {}
-
-
-MAX_TRAINERS = 20
-"""Largest number of trainers in the table and in the picture. The CSV and JSON files list all trainers."""
+    if not path.is_dir():
+        return {}
+    return load_json(path / SIMULATED, read, "delete it, or repeat the simulation") or {}
 
 
 def write_chain_report(summary: ChainSummary, output: Path, command: str) -> None:
-    """Write the report into ``output``.
+    """Write the report about a chain.
 
     ``report.html`` is one page with everything. ``report.md`` is the same page with pictures in files. The data are in
     ``blocks.csv``, ``trainers.csv`` and ``report.json``.
+
+    Args:
+        summary: The result of ``read_summary``.
+        output: The directory for the files, which is created if needed.
+        command: The command line that the page names as its origin.
     """
     output.mkdir(parents=True, exist_ok=True)
-    reasons = sorted({reason for row in summary.blocks for reason in row.rejected})
+
     pictures = [
         *_draw_masks(summary.masks, output),
         *_draw_sites(summary.sites, output),
-        *_draw_all(summary, reasons, output),
+        *_draw_block_charts(summary, output),
     ]
+    picture_names = [name for _, name in pictures] + _draw_contributions(summary, output)
+    svgs = {name: (output / f"{name}.svg").read_text() for name in picture_names}
+
     blocks = [block.to_row() | {"virtual_ms": summary.virtual_ms.get(block.height)} for block in summary.blocks]
-    trainers = [
-        {"name": summary.get_name(trainer.key), "attack": summary.annotations.attacks.get(trainer.key, "")}
-        | trainer.to_row()
-        | {"epsilon": summary.epsilons.get(trainer.key)}
-        for trainer in summary.trainers
-    ]
+    trainers = [_build_trainer_row(summary, trainer) for trainer in summary.trainers]
     page = _build_page(summary, pictures, command)
-    drawn = {
-        name: (output / f"{name}.svg").read_text()
-        for name in (*(name for _, name in pictures), *_draw_contributions(summary, output))
-    }
+
     texts = {
         "blocks.csv": build_rows_csv(blocks),
         "trainers.csv": build_rows_csv(trainers),
         "report.json": build_json(_describe(summary, blocks, trainers)),
         "report.md": page,
-        "report.html": build_html(f"Chain {summary.chain[:12]}", page, drawn),
+        "report.html": build_html(f"Chain {summary.chain[:12]}", page, svgs),
     }
     write_files(output, texts)
+
+
+def _build_trainer_row(summary: ChainSummary, trainer: TrainerSummary) -> dict[str, Any]:
+    return {
+        "name": summary.get_name(trainer.key),
+        "attack": summary.annotations.attacks.get(trainer.key, ""),
+        **trainer.to_row(),
+        "epsilon": summary.epsilons.get(trainer.key),
+    }
 
 
 def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: list[dict[str, Any]]) -> dict[str, Any]:
     """Return the content of ``report.json``: the rows of the CSV files, and everything else that the page shows."""
     curves = [summary.trust[trainer.key] for trainer in summary.trainers]
-    return {
+    data: dict[str, Any] = {
         "chain": summary.chain,
         "head": summary.head,
         "task": summary.task,
@@ -232,15 +287,19 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "readers": summary.readers,
         "blocks": blocks,
         "trainers": [row | {"trust": curve} for row, curve in zip(trainers, curves, strict=True)],
-        "sites": summary.sites and asdict(summary.sites),
-        "site_table": summary.site_table and asdict(summary.site_table),
+        "sites": None if summary.sites is None else asdict(summary.sites),
+        "site_table": None if summary.site_table is None else asdict(summary.site_table),
         "outcomes": summary.outcomes,
         "notices": summary.notices,
-        **({"study_facts": dict(summary.study_facts)} if summary.study_facts else {}),
-        "statement": None
-        if isinstance(summary.statement, str)
-        else contribution_statement.describe_statement(summary.statement),
     }
+
+    if summary.study_facts:
+        data["study_facts"] = dict(summary.study_facts)
+    if isinstance(summary.statement, str):
+        data["statement"] = None
+    else:
+        data["statement"] = contribution_statement.describe_statement(summary.statement)
+    return data
 
 
 def choose_trainers(summary: ChainSummary) -> list[TrainerSummary]:
@@ -252,51 +311,78 @@ def choose_trainers(summary: ChainSummary) -> list[TrainerSummary]:
     return [*ranked[:half], *ranked[-half:]]
 
 
-def _draw_all(summary: ChainSummary, reasons: Sequence[str], output: Path) -> Iterator[tuple[str, str]]:
-    """Write each picture that has data as PNG and SVG. Yield the picture's title and its file name without suffix."""
-    rows = summary.blocks
+def _draw_block_charts(summary: ChainSummary, output: Path) -> Iterator[tuple[str, str]]:
+    """Write each chart that has data as PNG and SVG. Yield the chart's title and its file name without suffix."""
+    charts = (
+        _build_metric_chart(summary.blocks),
+        _build_trust_chart(summary),
+        _build_outcome_chart(summary.blocks),
+        _build_bytes_chart(summary.blocks),
+        _build_time_chart(summary),
+    )
+
+    for chart in charts:
+        lines = []
+        for name, values in chart.curves:
+            points = {height: chart.factor * value for height, value in enumerate(values, 1) if value is not None}
+            if points:
+                lines.append(Line(name, list(points), list(points.values())))
+
+        if lines:
+            labels = AxisLabels(chart.title, "height", chart.unit, whole_x=True)
+            draw_lines(labels, [Panel("", tuple(lines))], output / chart.name)
+            yield chart.title, chart.name
+
+
+def _build_metric_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
     metric = choose_metric(rows)
-    is_share = metric == "accuracy"
-    quality = [("test set, after the block", [row.test.get(metric) for row in rows])]
+    curves: _Curves = [("test set, after the block", [row.test.get(metric) for row in rows])]
     if any(row.metric_name == metric for row in rows):
-        quality.append(("validators' median, before it", [row.metric for row in rows]))
-    updates = [("accepted", [row.accepted for row in rows])]
+        curves.append(("validators' median, before it", [row.metric for row in rows]))
+
+    file_name = re.sub(r"[^A-Za-z0-9_]+", "-", metric)  # a task can choose any name
+    title = f"{_to_words(metric).capitalize()} by block"
+    if metric == "accuracy":
+        return _BlockChart(file_name, title, "accuracy (%)", curves, factor=100)
+    return _BlockChart(file_name, title, _to_words(metric), curves)
+
+
+def _build_trust_chart(summary: ChainSummary) -> _BlockChart:
+    keys = [trainer.key for trainer in choose_trainers(summary)]
+    curves: _Curves = [(summary.get_name(key), summary.trust[key]) for key in keys]
+    return _BlockChart("trust", "Trust by block", "share of all trust (%)", curves, factor=100)
+
+
+def _build_outcome_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
+    curves: _Curves = [("accepted", [row.accepted for row in rows])]
     if any(row.unused for row in rows):
-        updates.append(("unused", [row.unused for row in rows]))
-    updates += [(_name(reason), [row.rejected.get(reason, 0) for row in rows]) for reason in reasons]
-    sizes = [
+        curves.append(("unused", [row.unused for row in rows]))
+    for reason in sorted({reason for row in rows for reason in row.rejected}):
+        curves.append((_to_words(reason), [row.rejected.get(reason, 0) for row in rows]))
+
+    return _BlockChart("updates", "Updates by outcome", "updates per block", curves)
+
+
+def _build_bytes_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
+    curves: _Curves = [
         ("updates' payload", [row.payload_bytes / 1000 for row in rows]),
         ("log", [row.log_bytes / 1000 for row in rows]),
     ]
-    certified_ms = itertools.pairwise([0, *(summary.virtual_ms.get(row.height) for row in rows)])
-    times = [
-        ("until the last decided update had its median vote", [row.decided_s for row in rows]),
-        (
-            "between two certificates (virtual)",
-            [None if now is None else (now - (last or 0)) / _S_MS for last, now in certified_ms],
-        ),
+    return _BlockChart("bytes", "Bytes by block", "kB per block", curves)
+
+
+def _build_time_chart(summary: ChainSummary) -> _BlockChart:
+    certified_ms = [summary.virtual_ms.get(row.height) for row in summary.blocks]
+    intervals_s = [
+        None if now_ms is None else (now_ms - (last_ms or 0)) / _SECOND_MS
+        for last_ms, now_ms in itertools.pairwise([0, *certified_ms])
     ]
-    trust = [(summary.get_name(trainer.key), summary.trust[trainer.key]) for trainer in choose_trainers(summary)]
-    charts: tuple[tuple[str, str, str, Sequence[tuple[str, Sequence[float | None]]], int], ...] = (
-        (
-            re.sub(r"[^A-Za-z0-9_]+", "-", metric),  # a task can choose any name
-            f"{_name(metric).capitalize()} by block",
-            *(("accuracy (%)", quality, 100) if is_share else (_name(metric), quality, 1)),
-        ),
-        ("trust", "Trust by block", "share of all trust (%)", trust, 100),
-        ("updates", "Updates by outcome", "updates per block", updates, 1),
-        ("bytes", "Bytes by block", "kB per block", sizes, 1),
-        ("time", "Time by block", "s", times, 1),
-    )
-    for name, title, unit, curves, factor in charts:
-        lines = []
-        for curve, values in curves:
-            points = [(height, factor * value) for height, value in enumerate(values, 1) if value is not None]
-            if points:
-                lines.append(Line(curve, [x for x, _ in points], [y for _, y in points]))
-        if lines:
-            draw_lines(AxisLabels(title, "height", unit, whole_x=True), [Panel("", tuple(lines))], output / name)
-            yield title, name
+
+    curves: _Curves = [
+        ("until the last decided update had its median vote", [row.decided_s for row in summary.blocks]),
+        ("between two certificates (virtual)", intervals_s),
+    ]
+    return _BlockChart("time", "Time by block", "s", curves)
 
 
 def _draw_masks(masks: SampleMasks | None, output: Path) -> Iterator[tuple[str, str]]:
@@ -311,17 +397,24 @@ def _draw_sites(sites: SiteTests | None, output: Path) -> Iterator[tuple[str, st
     """Write the picture of the first sites' results, if there are any. Yield its title and name."""
     if sites is None or not sites.metrics:
         return
-    # A small site may have no AUC, and would then be missing from the picture.
-    complete = (
-        name for name in ("roc_auc", "dice", *sites.metrics) if all(name in each.values for each in sites.results)
-    )
-    metric = next((name for name in complete if name != "loss"), "loss")
-    shown = [each for each in sites.results if metric in each.values][: 2 * MAX_TRAINERS]
-    title = f"{_name(metric).capitalize()} at each site"
-    labels = AxisLabels(title, _name(metric), "", tuple(f"{each.site}, {each.model}" for each in shown))
-    colours = ["C0" if each.model == "together" else "C1" for each in shown]
-    draw_bars(labels, [each.values[metric] for each in shown], None, output / "sites", colours)
+
+    metric = _choose_site_metric(sites)
+    shown = [result for result in sites.results if metric in result.values][: 2 * MAX_TRAINERS]
+
+    title = f"{_to_words(metric).capitalize()} at each site"
+    labels = AxisLabels(title, _to_words(metric), "", tuple(f"{result.site}, {result.model}" for result in shown))
+    values = [result.values[metric] for result in shown]
+    colours = ["C0" if result.model == "together" else "C1" for result in shown]
+    draw_bars(labels, values, errors=None, path=output / "sites", colours=colours)
     yield title, "sites"
+
+
+def _choose_site_metric(sites: SiteTests) -> str:
+    """Return a metric that every site has. A small site may have no AUC, and would be missing from the picture."""
+    for name in ("roc_auc", "dice", *sites.metrics):
+        if name != "loss" and all(name in result.values for result in sites.results):
+            return name
+    return "loss"
 
 
 def _build_sites(table: SiteTable | None, tests: SiteTests | None) -> list[str]:
@@ -332,11 +425,9 @@ def _build_sites(table: SiteTable | None, tests: SiteTests | None) -> list[str]:
 
 def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
     """Return the contributions to show, each with the name of its trainer."""
-    shown = (
-        []
-        if isinstance(summary.statement, str)
-        else contribution_statement.choose_extremes(summary.statement.contributions)
-    )
+    if isinstance(summary.statement, str):
+        return []
+    shown = contribution_statement.choose_extremes(summary.statement.contributions)
     return [(summary.get_name(item.trainer), item) for item in shown]
 
 
@@ -345,6 +436,7 @@ def _draw_contributions(summary: ChainSummary, output: Path) -> list[str]:
     shown = _name_contributions(summary)
     if not shown:
         return []
+
     unit = "fall of the validators' loss, with one standard error"
     labels = AxisLabels("Contribution by trainer", unit, "", tuple(name for name, _ in shown))
     values = [item.value for _, item in shown]
@@ -356,14 +448,18 @@ def _draw_contributions(summary: ChainSummary, output: Path) -> list[str]:
 def _describe_contributions(summary: ChainSummary) -> list[str]:
     if isinstance(summary.statement, str):
         return [summary.statement]
+
     shown = _name_contributions(summary)
     lines = [contribution_statement.describe_range(summary.statement)]
     if shown:
         rows = [contribution_statement.list_cells(item, name) for name, item in shown]
         lines += ["", contribution_statement.MEANING, "", *build_table(contribution_statement.TITLES, rows)]
         lines += ["", "![Contribution by trainer](contribution.png)"]
+
     hidden = len(summary.statement.contributions) - len(shown)
-    return [*lines, "", f"{hidden} more trainers are in `report.json`."] if hidden else lines
+    if hidden:
+        lines += ["", f"{hidden} more trainers are in `report.json`."]
+    return lines
 
 
 def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], command: str) -> str:
@@ -374,11 +470,15 @@ def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], comm
         lines += ["## Study", "", *(f"- {name}: {escape_markdown(value)}" for name, value in summary.study_facts), ""]
     if summary.notices:
         lines += ["## Notices", "", *(f"- {sentence}" for sentence in summary.notices), ""]
-    lines += [*_build_sites(summary.site_table, summary.sites), *_build_outcomes(summary), *_build_rounds(summary)]
+
+    lines += _build_sites(summary.site_table, summary.sites)
+    lines += _build_outcomes(summary)
+    lines += _build_rounds(summary)
     lines += ["## Trainers", "", *_describe_trainers(summary), ""]
     lines += ["## Contributions", "", *_describe_contributions(summary), ""]
     for title, name in pictures:
         lines += [f"## {title}", "", f"![{title}]({name}.png)", "", f"[as SVG]({name}.svg)", ""]
+
     lines += [
         "## How this page was made",
         "",
@@ -406,12 +506,6 @@ def _describe_study(annotations: Annotations) -> list[tuple[str, str]]:
 
 
 def _build_summary(summary: ChainSummary) -> list[str]:
-    metric = choose_metric(summary.blocks)
-    tests = [(row.test[metric], row.height) for row in summary.blocks if metric in row.test]
-    stated = summary.metric
-    higher_is_better = stated.higher_is_better if stated and stated.name == metric else _DIRECTIONS.get(metric)
-    value, height = (max if higher_is_better else min)(tests, key=lambda test: test[0], default=(0.0, 0))
-    form = ".2%" if metric == "accuracy" else ".4f"
     rows = [
         *_describe_study(summary.annotations),
         ("task", summary.task),
@@ -420,21 +514,40 @@ def _build_summary(summary: ChainSummary) -> list[str]:
         ("updates", summary.readers),
         ("blocks", str(len(summary.blocks))),
         ("head", f"`{summary.head}`"),
-        (f"test {_name(metric)} of the last model", f"{tests[-1][0]:{form}}" if tests else "not measured"),
-        ("best", f"{value:{form}} after block {height}" if tests and higher_is_better is not None else "-"),
+        *_describe_tests(summary),
         ("updates accepted", str(sum(row.accepted for row in summary.blocks))),
         ("payload in all", f"{sum(row.payload_bytes for row in summary.blocks):,} bytes"),
         ("log in all", f"{sum(row.log_bytes for row in summary.blocks):,} bytes"),
     ]
-    if summary.blocks and summary.blocks[-1].height in summary.virtual_ms:
-        rows.append(("virtual time", f"{summary.virtual_ms[summary.blocks[-1].height] / _S_MS:.1f} s"))
+
+    virtual_ms = summary.virtual_ms.get(summary.blocks[-1].height) if summary.blocks else None
+    if virtual_ms is not None:
+        rows.append(("virtual time", f"{virtual_ms / _SECOND_MS:.1f} s"))
     return build_table(("what", "found"), rows)
 
 
+def _describe_tests(summary: ChainSummary) -> list[tuple[str, str]]:
+    """Return the summary's rows about the last and the best test result."""
+    metric = choose_metric(summary.blocks)
+    tested = [row for row in summary.blocks if metric in row.test]
+    form = ".2%" if metric == "accuracy" else ".4f"
+    last = f"{tested[-1].test[metric]:{form}}" if tested else "not measured"
+
+    stated = summary.metric
+    higher_is_better = stated.higher_is_better if stated and stated.name == metric else _DIRECTIONS.get(metric)
+    best = "-"
+    if tested and higher_is_better is not None:
+        choose_best = max if higher_is_better else min
+        best_row = choose_best(tested, key=lambda row: row.test[metric])
+        best = f"{best_row.test[metric]:{form}} after block {best_row.height}"
+
+    return [(f"test {_to_words(metric)} of the last model", last), ("best", best)]
+
+
 def _build_outcomes(summary: ChainSummary) -> list[str]:
-    rows = list(summary.outcomes.items())
-    lines = ["## What happened to the updates", ""]
-    lines += [*build_table(("outcome", "updates"), [(name, str(count)) for name, count in rows]), ""]
+    outcome_rows = [(name, str(count)) for name, count in summary.outcomes.items()]
+    lines = ["## What happened to the updates", "", *build_table(("outcome", "updates"), outcome_rows), ""]
+
     levels = Counter(Backstop[row.backstop.upper()] for row in summary.blocks)
     if set(levels) - {Backstop.NONE}:
         backstop_rows = [(BACKSTOPS[level], str(count)) for level, count in sorted(levels.items())]
@@ -444,22 +557,24 @@ def _build_outcomes(summary: ChainSummary) -> list[str]:
 
 def _build_rounds(summary: ChainSummary) -> list[str]:
     closings = Counter(row.closing for row in summary.blocks)
+    closing_rows = [(_to_words(name), str(count)) for name, count in sorted(closings.items())]
+    lines = ["## How rounds closed", "", *build_table(("closed by", "blocks"), closing_rows), ""]
+
     rejected: Counter[str] = Counter()
     for row in summary.blocks:
         rejected.update(row.rejected)
-    lines = ["## How rounds closed", ""]
-    lines += build_table(
-        ("closed by", "blocks"), [(_name(name), str(count)) for name, count in sorted(closings.items())]
-    )
-    lines += ["", "## Why updates were rejected", ""]
-    if not rejected:
-        return [*lines, "No update was rejected.", ""]
-    rows = [(_name(reason), str(count)) for reason, count in sorted(rejected.items())]
-    return [*lines, *build_table(("reason", "updates"), rows), ""]
+    reason_rows = [(_to_words(reason), str(count)) for reason, count in sorted(rejected.items())]
+
+    lines += ["## Why updates were rejected", ""]
+    if reason_rows:
+        lines += build_table(("reason", "updates"), reason_rows)
+    else:
+        lines.append("No update was rejected.")
+    return [*lines, ""]
 
 
-def _name(word: str) -> str:
-    return word.replace("_", " ")
+def _to_words(identifier: str) -> str:
+    return identifier.replace("_", " ")
 
 
 def _label(summary: ChainSummary, key: bytes) -> str:
@@ -468,20 +583,25 @@ def _label(summary: ChainSummary, key: bytes) -> str:
 
 
 def _describe_trainers(summary: ChainSummary) -> list[str]:
-    rows = [
-        (
+    rows = []
+    for trainer in choose_trainers(summary):
+        cells = [
             _label(summary, trainer.key),
             f"`{trainer.key.hex()[:16]}`",
             f"{trainer.trust_share:.2%}",
             f"{trainer.mean_weight:.2%}",
             str(trainer.accepted),
             str(trainer.rejected),
-            *([f"{summary.epsilons[trainer.key]:.4g}"] if trainer.key in summary.epsilons else []),
-        )
-        for trainer in choose_trainers(summary)
-    ]
-    titles = ("trainer", "key", "trust at the end", "mean weight", "accepted", "rejected", "spent epsilon")
-    lines = build_table(titles[: len(rows[0])] if rows else titles, rows)
+        ]
+        if trainer.key in summary.epsilons:
+            cells.append(f"{summary.epsilons[trainer.key]:.4g}")
+        rows.append(cells)
+
+    titles = ["trainer", "key", "trust at the end", "mean weight", "accepted", "rejected", "spent epsilon"]
+    if rows:
+        titles = titles[: len(rows[0])]  # only a chain with differential privacy has the last column
+    lines = build_table(titles, rows)
+
     hidden = len(summary.trainers) - len(rows)
     if hidden > 0:
         lines += ["", f"{hidden} more, between the most and the least trusted, are in `trainers.csv`."]

@@ -27,6 +27,7 @@ class Estimate:
     def __str__(self) -> str:
         if self.low is None or self.high is None:
             return show_digits(self.mean)
+
         above = self.high - self.mean
         below = self.mean - self.low
         if math.isclose(above, below, rel_tol=1e-6, abs_tol=1e-12):
@@ -59,21 +60,26 @@ def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estim
     The interval stays within this range. If the range has two ends, the interval is computed on the logit scale, so it
     is shorter towards the nearer end. If the range has one end, the interval is cut off there.
 
-    **Source**: Korn and Graubard 1998, as ``svyciprop(method="logit")`` of the R package survey.
+    The method is that of Korn and Graubard 1998, as in ``svyciprop(method="logit")`` of the R package survey.
     """
     mean = statistics.fmean(values)
-    (minimum, maximum) = possible
     if len(values) < 2:
         return Estimate(mean, None, None)
+
     from scipy import special, stats  # noqa: PLC0415 - the images of ledger and explorer have no scipy
 
     quantile = float(stats.t.ppf((1 + CONFIDENCE) / 2, df=len(values) - 1))
-    half = quantile * statistics.stdev(values) / math.sqrt(len(values))
+    half_width = quantile * statistics.stdev(values) / math.sqrt(len(values))
+
+    minimum, maximum = possible
     share = (mean - minimum) / (maximum - minimum)
     # The share is 0 or NaN for an unbounded range. Otherwise it reaches 0 or 1 only by rounding, as the values differ.
-    if not half or not 0 < share < 1:
-        return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
+    if not half_width or not 0 < share < 1:
+        return Estimate(mean, max(minimum, mean - half_width), min(maximum, mean + half_width))
+
+    span = maximum - minimum
     logit = math.log(share / (1 - share))
-    width = half / (maximum - minimum) / (share * (1 - share))
-    low, high = (minimum + (maximum - minimum) * float(special.expit(logit + sign * width)) for sign in (-1, 1))
+    logit_half_width = half_width / span / (share * (1 - share))
+    low = minimum + span * float(special.expit(logit - logit_half_width))
+    high = minimum + span * float(special.expit(logit + logit_half_width))
     return Estimate(mean, low, high)

@@ -35,9 +35,12 @@ _LINK_TO_SVG = re.compile(r"^\[as SVG\]\(.*\)$\n?", re.MULTILINE)
 
 
 def build_html(title: str, markdown: str, pictures: Mapping[str, str]) -> str:
-    """Return the page. ``pictures`` has the SVG of each picture by its file name without suffix.
+    """Return a report as one web page.
 
-    HTML in the Markdown text is shown as text, because names in a chain can come from attackers.
+    Args:
+        title: The title of the browser's tab.
+        markdown: The report. HTML in it is shown as text, because names in a chain can come from attackers.
+        pictures: The SVG of each picture, by its file name without suffix.
     """
     body = MarkdownIt("commonmark", {"html": False}).enable("table").render(_LINK_TO_SVG.sub("", markdown))
 

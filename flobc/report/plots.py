@@ -38,7 +38,7 @@ _STYLE: dict[Any, Any] = {
 }
 _MARKERS = ("o", "s", "^", "D", "v", "P", "X", "*", "<", ">")
 _DASHES = ("-", "--", ":", "-.")
-_FEW = 40
+_MAX_MARKERS = 40
 """Lines with more points than this get no markers."""
 _MAX_COLUMNS = 3
 _PANEL_INCHES = (5.5, 4.2)
@@ -53,10 +53,16 @@ _DARK_BELOW = 0.45
 
 @dataclass(frozen=True)
 class AxisLabels:
-    """Title and axis labels, with units.
+    """The title and the axes of a chart.
 
-    ``names``: the texts at the ticks, if an axis has no numbers. ``whole_x``: whether x is a count, so that its ticks
-    are whole numbers.
+    Attributes:
+        title: The text above the chart.
+        x: The label of the horizontal axis, with its unit.
+        y: The label of the vertical axis, with its unit.
+        names: The texts at the ticks, if an axis has no numbers.
+        whole_x: Whether x is a count, so that its ticks are whole numbers.
+        log_x: Whether the horizontal axis is logarithmic.
+        log_y: Whether the vertical axis is logarithmic.
     """
 
     title: str
@@ -70,10 +76,15 @@ class AxisLabels:
 
 @dataclass(frozen=True)
 class Line:
-    """One line of a panel. ``intervals`` has the ends of each point's confidence interval, or None.
+    """One line of a panel.
 
-    With ``bars``, each point has its own error bar. Otherwise the intervals form a band along the line. Without
-    ``is_joined``, only the points and their bars are drawn.
+    Attributes:
+        name: The text in the legend, or an empty string.
+        xs: The horizontal position of each point.
+        ys: The value of each point.
+        intervals: The ends of each point's confidence interval, or None for a point without one.
+        bars: Whether each point has its own error bar. Otherwise the intervals form a band along the line.
+        is_joined: Whether a line joins the points.
     """
 
     name: str
@@ -104,7 +115,7 @@ class HeatPanel:
 
 @dataclass(frozen=True)
 class Gallery:
-    """Rows of equally large images. **Shapes**: ``rows`` (N, H, W) or (N, H, W, 3) each, with values from 0 to 255."""
+    """Rows of equally large images by their labels. Each row is (N, H, W) or (N, H, W, 3), from 0 to 255."""
 
     title: str
     rows: Mapping[str, npt.NDArray[np.uint8]]
@@ -132,9 +143,16 @@ def _write(figure: Figure, path: Path) -> None:
 
 
 def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
-    """Write line charts side by side to ``path`` with the suffixes .png and .svg. All have the same y scale."""
+    """Write line charts side by side. All have the same y scale.
+
+    Args:
+        labels: The common title, and the axes of every panel.
+        panels: The charts, which fill rows of at most three.
+        path: The file to write, without its suffixes .png and .svg.
+    """
     columns = min(len(panels), _MAX_COLUMNS)
     rows = math.ceil(len(panels) / columns)
+
     with drawing(_PANEL_INCHES[0] * columns, _PANEL_INCHES[1] * rows) as figure:
         figure.suptitle(labels.title)
         places = figure.subplots(rows, columns, squeeze=False, sharey=True)
@@ -149,17 +167,19 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
 def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel) -> None:
     if labels.log_x:
         axes.set_xscale("log")
-        places = sorted({x for line in panel.lines for x in line.xs})
-        axes.set_xticks(places, [f"{tick:g}" for tick in places])
+        ticks = sorted({x for line in panel.lines for x in line.xs})
+        axes.set_xticks(ticks, [f"{tick:g}" for tick in ticks])
         axes.minorticks_off()
     if labels.log_y:
         axes.set_yscale("log")
-    for tick, line in enumerate(panel.lines):
-        _draw_line(axes, line, tick)
+
+    for index, line in enumerate(panel.lines):
+        _draw_line(axes, line, index)
+
     axes.set_title(panel.title)
     axes.set_xlabel(labels.x)
     axes.set_ylabel(labels.y)
-    axes.yaxis.set_tick_params(labelleft=True)
+    axes.yaxis.set_tick_params(labelleft=True)  # panels that share an axis hide its numbers by default
     if labels.whole_x:
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     if labels.names:
@@ -172,40 +192,49 @@ def _draw_line(axes: Axes, line: Line, index: int) -> None:
     colour = f"C{index % 10}"
     dash = _DASHES[index // 10 % len(_DASHES)]
     marker = _MARKERS[index % len(_MARKERS)]
-    ends = [end or (y, y) for end, y in zip(line.intervals or [None] * len(line.xs), line.ys, strict=True)]
+
+    intervals = line.intervals or [None] * len(line.xs)
+    ends = [interval or (y, y) for interval, y in zip(intervals, line.ys, strict=True)]
+
     if line.bars:
         style = f"{marker}{dash}" if line.is_joined else marker
-        # rounding must not make a length negative
-        lengths = [[max(0.0, y - low) for (low, _), y in zip(ends, line.ys, strict=True)]]
-        lengths += [[max(0.0, high - y) for (_, high), y in zip(ends, line.ys, strict=True)]]
-        axes.errorbar(line.xs, line.ys, lengths, fmt=style, capsize=4, color=colour, label=line.name, markersize=5)
+        # Rounding must not make a length negative.
+        below = [max(0.0, y - low) for (low, _), y in zip(ends, line.ys, strict=True)]
+        above = [max(0.0, high - y) for (_, high), y in zip(ends, line.ys, strict=True)]
+        axes.errorbar(
+            line.xs, line.ys, [below, above], fmt=style, capsize=4, color=colour, label=line.name, markersize=5
+        )
         return
+
     if not line.is_joined:
         axes.plot(line.xs, line.ys, marker, markersize=5, color=colour, label=line.name)
         return
-    few = marker if len(line.xs) <= _FEW else ""
-    axes.plot(line.xs, line.ys, dash, marker=few, markersize=3, color=colour, label=line.name)
+
+    if len(line.xs) > _MAX_MARKERS:
+        marker = ""
+    axes.plot(line.xs, line.ys, dash, marker=marker, markersize=3, color=colour, label=line.name)
     if any(low < high for low, high in ends):
-        low, high = zip(*ends, strict=True)
-        axes.fill_between(line.xs, low, high, color=colour, alpha=0.15, linewidth=0)
+        lows, highs = zip(*ends, strict=True)
+        axes.fill_between(line.xs, lows, highs, color=colour, alpha=0.15, linewidth=0)
 
 
 def draw_bars(
     labels: AxisLabels, values: Sequence[float], errors: Sequence[float] | None, path: Path, colours: Sequence[str] = ()
 ) -> None:
-    """Write horizontal bars with error lines to ``path`` with the suffixes .png and .svg; ``labels`` names them.
+    """Write a chart of horizontal bars.
 
-    By default, the colour of a bar shows its sign.
+    Args:
+        labels: The title and the axes. Its ``names`` label the bars, from the top.
+        values: The length of each bar.
+        errors: How far each bar's error line reaches to either side, or None for no lines.
+        path: The file to write, without its suffixes .png and .svg.
+        colours: A matplotlib colour for each bar. By default, the colour shows the bar's sign.
     """
+    colours = colours or ["C1" if value < 0 else "C0" for value in values]
+
     with drawing(_PANEL_INCHES[0], _CELL_INCHES[1] * len(values) + 1) as figure:
         axes = figure.subplots()
-        axes.barh(
-            range(len(values)),
-            values,
-            xerr=errors,
-            color=colours or ["C1" if value < 0 else "C0" for value in values],
-            ecolor=INK,
-        )
+        axes.barh(range(len(values)), values, xerr=errors, color=colours, ecolor=INK)
         axes.set_yticks(range(len(values)), labels.names, parse_math=False)
         axes.invert_yaxis()
         axes.set(title=labels.title, xlabel=labels.x, ylabel=labels.y)
@@ -213,12 +242,23 @@ def draw_bars(
 
 
 def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> None:
-    """Write heat maps side by side to ``path`` with the suffixes .png and .svg. All have the same colour scale."""
+    """Write heat maps side by side. All have the same colour scale.
+
+    Args:
+        labels: The common title, and what the columns (``x``) and rows (``y``) vary.
+        panels: The maps, from left to right.
+        path: The file to write, without its suffixes .png and .svg.
+    """
     all_values = [value for panel in panels for row in panel.values for value in row if value is not None]
-    low, high = (min(all_values), max(all_values)) if all_values else (0.0, 1.0)
-    max_columns, max_rows = (max(len(getattr(panel, name)) for panel in panels) for name in ("columns", "rows"))
+    low = min(all_values, default=0.0)
+    high = max(all_values, default=1.0)
+
+    max_columns = max(len(panel.columns) for panel in panels)
+    max_rows = max(len(panel.rows) for panel in panels)
     width = (_CELL_INCHES[0] * max_columns + 2) * len(panels)
-    with drawing(max(width, 6), max(_CELL_INCHES[1] * max_rows + 2, 3)) as figure:
+    height = _CELL_INCHES[1] * max_rows + 2
+
+    with drawing(max(width, 6), max(height, 3)) as figure:
         figure.suptitle(labels.title)
         places = figure.subplots(1, len(panels), squeeze=False)
         image = None
@@ -228,6 +268,7 @@ def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> No
             _write_cells(axes, panel, low, high)
             axes.set_title(panel.title)
             axes.set_xlabel(labels.x)
+
         places.flat[0].set_ylabel(labels.y)
         if image is not None:
             figure.colorbar(image, ax=places.ravel().tolist())
@@ -236,31 +277,46 @@ def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> No
 
 def draw_images(title: str, galleries: Sequence[Gallery], path: Path) -> None:
     """Write galleries side by side to ``path`` with the suffixes .png and .svg."""
-    maximum = max(len(gallery.rows) for gallery in galleries)
-    with drawing(_GALLERY_INCHES[0] * len(galleries) + 1, _GALLERY_INCHES[1] * maximum + 1) as figure:
+    max_rows = max(len(gallery.rows) for gallery in galleries)
+    with drawing(_GALLERY_INCHES[0] * len(galleries) + 1, _GALLERY_INCHES[1] * max_rows + 1) as figure:
         figure.suptitle(title)
-        for axes, gallery in zip(figure.subplots(1, len(galleries), squeeze=False).flat, galleries, strict=True):
-            framed = [np.pad(images, _FRAME[: images.ndim], constant_values=255) for images in gallery.rows.values()]
-            height = framed[0].shape[1]
-            axes.imshow(np.concatenate([np.concatenate(list(images), axis=1) for images in framed]), cmap="gray")
-            axes.set_yticks([height * (index + 0.5) for index in range(len(framed))], list(gallery.rows))
-            axes.set_xticks([])
-            axes.grid(visible=False)
-            axes.set_title(gallery.title)
+        places = figure.subplots(1, len(galleries), squeeze=False)
+        for axes, gallery in zip(places.flat, galleries, strict=True):
+            _draw_gallery(axes, gallery)
         _write(figure, path)
 
 
+def _draw_gallery(axes: Axes, gallery: Gallery) -> None:
+    framed = [np.pad(images, _FRAME[: images.ndim], constant_values=255) for images in gallery.rows.values()]
+    strips = [np.concatenate(list(images), axis=1) for images in framed]
+    axes.imshow(np.concatenate(strips), cmap="gray")
+
+    row_height = framed[0].shape[1]
+    axes.set_yticks([row_height * (index + 0.5) for index in range(len(framed))], list(gallery.rows))
+    axes.set_xticks([])
+    axes.grid(visible=False)
+    axes.set_title(gallery.title)
+
+
 def draw_masks(title: str, pictures: Mapping[str, npt.NDArray[np.uint8]], path: Path) -> None:
-    """Write a row for each image with its true and predicted mask, as .png and .svg. **Shapes**: (3, H, W) each."""
+    """Write a row for each image, with its true and its predicted mask.
+
+    Args:
+        title: The text above the rows.
+        pictures: The image and the two masks, (3, H, W), by the row's label.
+        path: The file to write, without its suffixes .png and .svg.
+    """
     with drawing(3 * _MASK_INCHES, len(pictures) * _MASK_INCHES) as figure:
         figure.suptitle(title)
         rows = figure.subplots(len(pictures), 3, squeeze=False, subplot_kw={"xticks": [], "yticks": []})
+
         for row, (name, (image, *masks)) in zip(rows, pictures.items(), strict=True):
             row[0].set_ylabel(name, parse_math=False)
             for axes in row:
                 axes.imshow(image, cmap="gray", interpolation="none")
             for axes, mask in zip(row[1:], masks, strict=True):
                 axes.imshow(mpl.colormaps["tab10"](mask % 10, alpha=0.5 * (mask > 0)), interpolation="none")
+
         for axes, name in zip(rows[0], ("image", "true mask", "predicted mask"), strict=True):
             axes.set_title(name)
         _write(figure, path)
@@ -270,6 +326,7 @@ def _write_cells(axes: Axes, panel: HeatPanel, low: float, high: float) -> None:
     axes.grid(visible=False)
     axes.set_xticks(range(len(panel.columns)), panel.columns, rotation=40, ha="right", rotation_mode="anchor")
     axes.set_yticks(range(len(panel.rows)), panel.rows)
+
     for index, row in enumerate(panel.values):
         for column, value in enumerate(row):
             if value is None:

@@ -33,8 +33,14 @@ def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
     A masked update's boxes are counted for the trainers of the genesis.
     """
     step_bytes = build_step_coding(genesis).size_bytes
-    update_bytes = step_bytes + (count_keys_bytes(validators) if genesis.params.payloads == "encrypted" else 0)
-    if (masked := find_masked_coding(genesis)) is not None:
+
+    masked = find_masked_coding(genesis)
+    if masked is not None:
         update_bytes = sum(masked.chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
+    elif genesis.params.payloads == "encrypted":
+        update_bytes = step_bytes + count_keys_bytes(validators)
+    else:
+        update_bytes = step_bytes
+
     bits = 8 * (update_bytes + step_bytes) / genesis.model.size
     return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits, 4))

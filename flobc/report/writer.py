@@ -14,7 +14,8 @@ from flobc.text.formatting import build_csv
 def write_files(directory: Path, texts: Mapping[str, str]) -> None:
     """Write texts by file name into a directory, which is created if needed. Each file appears whole or not at all.
 
-    **Raises** OSError if a file cannot be written.
+    Raises:
+        OSError: If a file cannot be written.
     """
     directory.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
@@ -32,16 +33,21 @@ def build_rows_csv(rows: Sequence[Mapping[str, Any]]) -> str:
     A value that is a dictionary holds counts. Each of its keys gets a column at the end, in which a missing count is 0:
     ``{"rejected": {"low_score": 2}}`` gives the column ``rejected_low_score``.
     """
-    plain = [{name: value for name, value in row.items() if not isinstance(value, dict)} for row in rows]
-    counts = [
-        {
-            f"{name}_{key}": count
-            for name, value in row.items()
-            if isinstance(value, dict)
-            for key, count in value.items()
-        }
-        for row in rows
-    ]
-    zeros = dict.fromkeys(sorted({title for row in counts for title in row}), 0)
-    titles = [*dict.fromkeys(name for row in plain for name in row), *zeros]
-    return build_csv(titles, [values | zeros | counted for values, counted in zip(plain, counts, strict=True)])
+    plain_rows = [{name: value for name, value in row.items() if not isinstance(value, dict)} for row in rows]
+    count_rows = [_flatten_counts(row) for row in rows]
+
+    plain_titles = list(dict.fromkeys(title for row in plain_rows for title in row))
+    count_titles = sorted({title for row in count_rows for title in row})
+
+    zeros = dict.fromkeys(count_titles, 0)
+    whole_rows = [plain | zeros | counts for plain, counts in zip(plain_rows, count_rows, strict=True)]
+    return build_csv(plain_titles + count_titles, whole_rows)
+
+
+def _flatten_counts(row: Mapping[str, Any]) -> dict[str, int]:
+    """Return the counts in a row's dictionaries, each under the title of its column."""
+    counts = {}
+    for name, value in row.items():
+        if isinstance(value, dict):
+            counts |= {f"{name}_{key}": count for key, count in value.items()}
+    return counts
