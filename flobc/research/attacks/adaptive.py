@@ -29,10 +29,12 @@ def _draw_examples(context: AttackContext) -> Examples:
     examples = context.examples
     if not _has_classes(examples) and len(examples) <= _SAMPLE:
         return examples
+
     chances = np.ones(len(examples))
     if _has_classes(examples):
         _, classes, counts = np.unique(examples.labels, return_inverse=True, return_counts=True)
         chances /= counts[classes]
+
     rng = np.random.default_rng(context.round)
     return examples[rng.choice(len(examples), min(len(examples), _SAMPLE), p=chances / chances.sum())]
 
@@ -50,6 +52,7 @@ def _descend(context: AttackContext, model: Vector, examples: Examples) -> Vecto
 
 def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:
     examples = _draw_examples(context)
+
     labels = examples.labels
     if labels.dtype.kind == "b":
         mirrored = ~labels
@@ -57,6 +60,7 @@ def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:
         mirrored = labels.max() + labels.min() - labels
     else:  # a negative label means "no label"
         mirrored = np.where(labels < 0, labels, labels.max() - labels)
+
     return _descend(context, context.model + mean, Examples(examples.features, mirrored))
 
 
@@ -100,6 +104,9 @@ class Adaptive(OmniscientAttack):
 
     Lengths are multiples of the honest updates' median length. Running statistics stay true.
 
+    The direction ``deviation`` is from arXiv 1902.06156, ``reverse`` from arXiv 1903.03936, and ``rollback`` from
+    arXiv 2203.08669. FLTrust (arXiv 2012.13995, section V) describes attacks that adapt to a reference direction.
+
     Attributes:
         direction: The harmful direction. ``rollback`` leads to the first model, ``reverse`` against the honest mean,
             and ``deviation`` against each coordinate's standard deviation. ``drift`` is random, but always the same.
@@ -114,12 +121,9 @@ class Adaptive(OmniscientAttack):
             than the median honest update, this share of the difference is added along the gradient.
         weight: The share of the weight that the attackers expect, which says at which model they take the gradient.
         wait: The share of the run's rounds in which they are honest at first.
-        on: They then attack for this many rounds,
-        off: are honest for this many rounds, and repeat this.
+        on: After that, each cycle begins with this many rounds of attack.
+        off: Each cycle ends with this many honest rounds.
         stagger: Whether they take turns, instead of attacking in the same rounds.
-
-    **Source**: ``deviation``: arXiv 1902.06156; ``reverse``: arXiv 1903.03936; ``rollback``: arXiv 2203.08669; attacks
-    that adapt to a reference direction: FLTrust, arXiv 2012.13995, section V.
     """
 
     # An option that can be idle has choices, because a range would hardly ever give exactly 0.
@@ -179,17 +183,26 @@ class Adaptive(OmniscientAttack):
         rank = context.accomplices.index(context.index)
         if not self._is_hostile(context, rank):
             return context.delta
+
         plan: _Plan = context.once(repr(self), lambda: self._plan(context))
         trained = context.layout.trained
-        forged = self.cover * (context.delta[:trained] if self.own else plan.mean) + plan.harm
-        forged += self.hide * max(0.0, plan.usual_score - float(forged @ plan.reference)) * plan.reference
+        honest = context.delta[:trained] if self.own else plan.mean
+        forged = self.cover * honest + plan.harm
+
+        missing_score = max(0.0, plan.usual_score - float(forged @ plan.reference))
+        forged += self.hide * missing_score * plan.reference
+
         if len(context.accomplices) > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
             forged += math.cos(2 * math.pi * (rank + context.round) / len(context.accomplices)) * plan.cancelling
         return np.concatenate([disguise(forged, context.rng), context.delta[trained:]])
 
     def _is_hostile(self, context: AttackContext, rank: int) -> bool:
         elapsed = context.round - 1 - int(self.wait * context.rounds)
-        return elapsed >= 0 and (elapsed + self.stagger * rank * self.on) % (self.on + self.off) < self.on
+        if elapsed < 0:
+            return False
+
+        offset = rank * self.on if self.stagger else 0
+        return (elapsed + offset) % (self.on + self.off) < self.on
 
     def _plan(self, context: AttackContext) -> _Plan:
         trained = context.layout.trained
@@ -197,16 +210,21 @@ class Adaptive(OmniscientAttack):
         honest = context.vectors[:, :trained]
         mean = whole_mean[:trained]
         length = float(np.median(np.linalg.norm(honest, axis=1)))
-        harm = _resize(DIRECTIONS[self.direction](context, whole_mean, self.target)[:trained], self.harm * length)
+
+        direction = DIRECTIONS[self.direction](context, whole_mean, self.target)
+        harm = _resize(direction[:trained], self.harm * length)
+
         # The loss is steep along the directions in which honest trainers disagree.
         outlier = honest[np.linalg.norm(honest - mean, axis=1).argmax()] - mean
+        cancelling = _resize(outlier, self.cancel * length)
+
         reference = np.zeros_like(mean)
         if self.hide:
             expected = context.model + whole_mean
             expected[:trained] += self.weight * ((self.cover - 1) * mean + harm)
             reference = _resize(_descend(context, expected, _draw_examples(context))[:trained], 1.0)
-        usual_score = float(np.median(honest @ reference))
-        return _Plan(mean, harm, _resize(outlier, self.cancel * length), reference, usual_score)
+
+        return _Plan(mean, harm, cancelling, reference, usual_score=float(np.median(honest @ reference)))
 
 
 def _resize(vector: Vector, length: float) -> Vector:
@@ -242,14 +260,21 @@ class FalseStatistics(OmniscientAttack):
     wait: float = 0
 
     def poison_update(self, context: AttackContext) -> Vector:
-        """Return ``delta`` with false statistics. **Raises** UsageError if the model has none."""
+        """Return ``delta`` with false statistics.
+
+        Raises:
+            UsageError: If the model has no running statistics.
+        """
         layout = context.layout
         if layout.trained == layout.size:
             raise UsageError("The model has no running statistics, so false_statistics has no effect; try adaptive.")
         if context.round <= int(self.wait * context.rounds):
             return context.delta
+
         variances = context.model[layout.signed :]
+        deviation = math.sqrt(variances.mean()) if len(variances) else 1.0
+
         forged = context.delta.copy()
-        forged[layout.trained : layout.signed] += self.shift * (math.sqrt(variances.mean()) if len(variances) else 1.0)
+        forged[layout.trained : layout.signed] += self.shift * deviation
         forged[layout.signed :] = self.factor * (variances + context.delta[layout.signed :]) - variances
         return forged

@@ -7,7 +7,7 @@ dataclass and enter it in ``VALIDATOR_ATTACKS``. The fields of the dataclass are
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import ClassVar
@@ -46,10 +46,17 @@ from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
 @dataclass(frozen=True)
 class DishonestValidator:
-    """Knowledge of an attacking validator: its number and key, the run's seed, and the other attackers.
+    """What an attacking validator knows.
 
-    ``trainers`` and ``validators`` are the attackers' public keys. ``get_state`` returns the state at the end of the
-    log.
+    Attributes:
+        index: The validator's number, from 0.
+        identity: Its signing key.
+        seed: The run's seed.
+        score_step: Valid scores are multiples of this, in 1e-6.
+        trainers: The public keys of the attacking trainers.
+        validators: The public keys of the attacking validators, including this one.
+        clock: The simulation's clock.
+        get_state: Returns the state at the end of the log.
     """
 
     index: int
@@ -104,12 +111,22 @@ class ValidatorAttack:
     search_space: ClassVar[SearchSpace] = {}
     """The values that ``search_attacks`` tries, by option, as for an ``Attack``."""
 
-    def wrap_scorer(self, scorer: Scorer, who: DishonestValidator) -> Scorer:
-        """Return the scorer that replaces the honest one."""
+    def wrap_scorer(self, scorer: Scorer, validator: DishonestValidator) -> Scorer:
+        """Return the scorer that replaces the honest one.
+
+        Args:
+            scorer: The honest scorer, which votes on updates, measures models and aggregates rounds.
+            validator: The attacking validator's number and key, the other attackers, and the chain's state.
+        """
         return scorer
 
-    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
-        """Return a wrapper around ``log``. The validator writes its records to this wrapper."""
+    def wrap_log(self, log: Appender, validator: DishonestValidator) -> Appender:
+        """Return the log to which the validator writes its records.
+
+        Args:
+            log: The real log. A wrapper can drop, delay, change or add records before it appends them here.
+            validator: The attacking validator's number and key, the other attackers, and the chain's state.
+        """
         return log
 
 
@@ -117,7 +134,7 @@ class ValidatorAttack:
 class Silent(ValidatorAttack):
     """Publishes no records."""
 
-    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
+    def wrap_log(self, log: Appender, validator: DishonestValidator) -> Appender:
         """Return a log that drops every record."""
         return _NoLog()
 
@@ -129,29 +146,28 @@ class Equivocating(ValidatorAttack):
     After each ready or seal, it publishes a ready or seal for another block.
     """
 
-    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
+    def wrap_log(self, log: Appender, validator: DishonestValidator) -> Appender:
         """Return a log that appends a contradicting record after each record."""
-        return _DoubleLog(log, who)
+        return _DoubleLog(log, validator)
 
 
 @dataclass(frozen=True)
 class LazyCopy(ValidatorAttack):
     """Does not score updates.
 
-    It waits ``wait_ms`` for other validators' votes on an update, and copies one of the votes.
-
-    **Source**: the verifier's dilemma, Luu, Teutsch, Kulkarni and Saxena, CCS 2015.
+    It waits ``wait_ms`` for other validators' votes on an update, and copies one of the votes. This is the verifier's
+    dilemma of Luu, Teutsch, Kulkarni and Saxena, CCS 2015.
     """
 
     wait_ms: float = 500.0
 
-    def wrap_scorer(self, scorer: Scorer, who: DishonestValidator) -> Scorer:
+    def wrap_scorer(self, scorer: Scorer, validator: DishonestValidator) -> Scorer:
         """Return a scorer that votes 0 without looking at the updates."""
         return _NoScorer(scorer)
 
-    def wrap_log(self, log: Appender, who: DishonestValidator) -> Appender:
+    def wrap_log(self, log: Appender, validator: DishonestValidator) -> Appender:
         """Return a log that delays this validator's votes, and replaces them by copies of other validators' votes."""
-        return _CopyLog(log, who, round(self.wait_ms))
+        return _CopyLog(log, validator, round(self.wait_ms))
 
 
 class _NoLog:
@@ -164,14 +180,16 @@ class _NoLog:
 
 @dataclass(frozen=True)
 class _DoubleLog:
+    """A log that follows each vote, ready and seal with a signed record that contradicts it."""
+
     log: Appender
-    who: DishonestValidator
+    validator: DishonestValidator
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
         answer = self.log.append(key, value)
         other = _contradict(decode_record(value))
         if other is not None:
-            self.log.append(key, encode_record(sign(other, self.who.identity)))
+            self.log.append(key, encode_record(sign(other, self.validator.identity)))
         return answer
 
 
@@ -200,75 +218,100 @@ class _NoScorer(DelegatingScorer):
 
 @dataclass(frozen=True)
 class _CopyLog:
+    """A log that holds back votes and assessments for ``wait_ms``, and then sends an honest validator's instead."""
+
     log: Appender
-    who: DishonestValidator
+    validator: DishonestValidator
     wait_ms: int
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
         record = decode_record(value)
         if not isinstance(record, VoteBatch | Assessment):
             return self.log.append(key, value)
-        own = record
+
         answer = Future[None]()
 
         def send() -> None:
-            copied = self._copy(own) if isinstance(own, VoteBatch) else self._copy_measurement(own)
+            copied = self._copy_votes(record) if isinstance(record, VoteBatch) else self._copy_measurement(record)
             if copied is not None:
-                self.log.append(key, encode_record(sign(copied, self.who.identity)))
+                self.log.append(key, encode_record(sign(copied, self.validator.identity)))
             answer.set_result(None)  # the validator votes again later on updates without a vote
 
-        self.who.clock.call_later(self.wait_ms, send)
+        self.validator.clock.call_later(self.wait_ms, send)
         return answer
 
     def _copy_measurement(self, own: Assessment) -> Assessment | None:
         """Return the assessment with another validator's measurement."""
-        scoring = self.who.get_state().scoring
+        scoring = self.validator.get_state().scoring
         if scoring is None or (scoring.height, scoring.number) != (own.height, own.number):
             return None
-        for key in sorted(set(scoring.current.measurements).difference(self.who.validators)):
-            return replace(own, measurement=scoring.current.measurements[key])
-        return None
 
-    def _copy(self, batch: VoteBatch) -> VoteBatch | None:
+        measurements = scoring.current.measurements
+        honest = self._choose_honest(measurements)
+        return None if honest is None else replace(own, measurement=measurements[honest])
+
+    def _copy_votes(self, batch: VoteBatch) -> VoteBatch | None:
         """Return the batch with copied votes. It needs no update headers, because the log already contains them."""
-        state = self.who.get_state()
-        pending = state.core.pending
-        copies = (self._find_other(state, update, own) for update, own in unpack_votes(pending, batch))
-        votes = [vote for vote in copies if vote is not None]
-        return replace(batch, ballots=pack_votes(pending, (), votes), headers=()) if votes else None
+        pending = self.validator.get_state().core.pending
 
-    def _find_other(self, state: ChainState, update: bytes, own: Verdict) -> Vote | None:
-        pending = state.core.pending.get(update)
-        others = {} if pending is None else pending.votes
-        for key in sorted(set(others).difference(self.who.validators)):
-            return Vote(update, others[key].score, others[key].fault, own.elapsed_ms)
-        return None
+        votes = []
+        for update, own in unpack_votes(pending, batch):
+            verdicts = pending[update].votes if update in pending else {}
+            honest = self._choose_honest(verdicts)
+            if honest is not None:
+                votes.append(Vote(update, verdicts[honest].score, verdicts[honest].fault, own.elapsed_ms))
+
+        if not votes:
+            return None
+        return replace(batch, ballots=pack_votes(pending, (), votes), headers=())
+
+    def _choose_honest(self, validators: Iterable[bytes]) -> bytes | None:
+        """Return the lowest of these keys that is not an attacker's."""
+        return min(set(validators) - self.validator.validators, default=None)
 
 
 class FalseVotes(ValidatorAttack):
     """Base class of attacks that score honestly and then falsify the votes."""
 
-    def wrap_scorer(self, scorer: Scorer, who: DishonestValidator) -> Scorer:
-        """Return a scorer that falsifies the honest votes."""
-        return _FalseScorer(scorer, self, who)
+    def wrap_scorer(self, scorer: Scorer, validator: DishonestValidator) -> Scorer:
+        """Return a scorer that falsifies the honest votes with ``choose_score`` and ``falsify_model``.
 
-    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
-        """Return the false score of an update in 1e-6 units, or None to keep the true one."""
+        Args:
+            scorer: The honest scorer, whose results are falsified.
+            validator: The attacking validator, which is passed on to ``choose_score``.
+        """
+        return _FalseScorer(scorer, self, validator)
+
+    def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
+        """Choose the score that the validator states for an update. Every subclass implements this.
+
+        Args:
+            header: The update's header. Its ``trainer`` is the public key of the update's trainer.
+            validator: The attacking validator. Its ``trainers`` are the public keys of the attacking trainers, and its
+                ``max_score`` is the highest valid score.
+
+        Returns:
+            The false score in 1e-6, or None to keep the true one.
+        """
         raise NotImplementedError
 
     def falsify_model(self, measured: Measurement) -> Measurement:
-        """Return the measurement with a false loss of the round's model, or unchanged."""
+        """Return the measurement with a false loss of the round's model. By default, it stays unchanged.
+
+        Args:
+            measured: What the validator has really measured under joint scoring.
+        """
         return measured
 
 
 class RandomScores(FalseVotes):
     """Votes with random scores and reports no faults."""
 
-    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
+    def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return a random score."""
-        steps = who.max_score // who.score_step
-        bits = derive_bits(who.seed, "random score", who.index, header.update_id.hex())
-        return (bits % (2 * steps + 1) - steps) * who.score_step
+        steps = validator.max_score // validator.score_step
+        bits = derive_bits(validator.seed, "random score", validator.index, header.update_id.hex())
+        return (bits % (2 * steps + 1) - steps) * validator.score_step
 
 
 @dataclass(frozen=True)
@@ -278,32 +321,34 @@ class _PartialVotes(FalseVotes):
     search_space: ClassVar[SearchSpace] = {"size": SearchRange(0.001, 1.0, log=True)}
     size: float = 1.0
 
-    def _find_highest(self, who: DishonestValidator) -> int:
-        return round(min(self.size, 1.0) * who.max_score) // who.score_step * who.score_step
+    def _find_highest(self, validator: DishonestValidator) -> int:
+        score = round(min(self.size, 1.0) * validator.max_score)
+        return score // validator.score_step * validator.score_step
 
 
 class Inflation(_PartialVotes):
     """Gives attacking trainers the highest score for any update."""
 
-    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
+    def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return the highest score if the trainer is an attacker."""
-        return self._find_highest(who) if header.trainer in who.trainers else None
+        return self._find_highest(validator) if header.trainer in validator.trainers else None
 
 
 class Deflation(_PartialVotes):
     """Gives honest trainers the lowest score."""
 
-    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
+    def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return the lowest score if the trainer is honest."""
-        return None if header.trainer in who.trainers else -self._find_highest(who)
+        return None if header.trainer in validator.trainers else -self._find_highest(validator)
 
 
 class Collusion(_PartialVotes):
     """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
 
-    def choose_score(self, header: UpdateHeader, who: DishonestValidator) -> int | None:
+    def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return the highest score for an attacker, and otherwise the lowest."""
-        return self._find_highest(who) if header.trainer in who.trainers else -self._find_highest(who)
+        highest = self._find_highest(validator)
+        return highest if header.trainer in validator.trainers else -highest
 
     def falsify_model(self, measured: Measurement) -> Measurement:
         """Return a measurement that never objects to the model."""
@@ -313,20 +358,24 @@ class Collusion(_PartialVotes):
 @dataclass
 class _FalseScorer(DelegatingScorer):
     attack: FalseVotes
-    who: DishonestValidator
+    validator: DishonestValidator
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         votes = super().score(duties, elapsed_ms)
-        scores = [self.attack.choose_score(duty.header, self.who) for duty in duties]
-        return [
-            vote if vote is None or score is None else replace(vote, score=score, fault=Fault.NONE)
-            for vote, score in zip(votes, scores, strict=True)
-        ]
+
+        falsified: list[Vote | None] = []
+        for duty, vote in zip(duties, votes, strict=True):
+            lie = self.attack.choose_score(duty.header, self.validator)
+            if vote is None or lie is None:
+                falsified.append(vote)
+            else:
+                falsified.append(replace(vote, score=lie, fault=Fault.NONE))
+        return falsified
 
     def assess(self, duty: Assess) -> Measurement:
         measured = self.attack.falsify_model(super().assess(duty))
         body = duty.scoring.body
-        lies = [self.attack.choose_score(body.headers[index], self.who) for index in body.scored]
+        lies = [self.attack.choose_score(body.headers[index], self.validator) for index in body.scored]
 
         def falsify(true: Sequence[int]) -> tuple[int, ...]:
             return tuple(value if lie is None else lie for value, lie in zip(true, lies, strict=True))
@@ -353,19 +402,33 @@ def choose_accomplices(
     clock: Scheduler,
     get_state: Callable[[], ChainState],
 ) -> dict[int, tuple[ValidatorAttack, DishonestValidator]]:
-    """Return the attack and the knowledge of each dishonest validator, by the validator's number.
+    """Tell each dishonest validator who the other attackers are.
 
-    ``trainers`` are the numbers of the attacking trainers.
+    Args:
+        chosen: The attack of each dishonest validator, by the validator's number.
+        settings: The run's seed and its scoring params.
+        prepared: The keys of all nodes.
+        trainers: The numbers of the attacking trainers.
+        clock: The clock on which attacks wait.
+        get_state: Returns the state at the end of the log.
+
+    Returns:
+        The attack and the knowledge of each dishonest validator, by the validator's number.
     """
-    friends = frozenset(prepared.trainers[index].public_key for index in trainers)
-    fellows = frozenset(prepared.validators[index].public_key for index in chosen)
-    step = max(1, settings.params.scoring.score_step)
-    return {
-        index: (
-            attack,
-            DishonestValidator(
-                index, prepared.validators[index], settings.seed, step, friends, fellows, clock, get_state
-            ),
+    trainer_keys = frozenset(prepared.trainers[index].public_key for index in trainers)
+    validator_keys = frozenset(prepared.validators[index].public_key for index in chosen)
+
+    accomplices = {}
+    for index, attack in sorted(chosen.items()):
+        validator = DishonestValidator(
+            index=index,
+            identity=prepared.validators[index],
+            seed=settings.seed,
+            score_step=max(1, settings.params.scoring.score_step),
+            trainers=trainer_keys,
+            validators=validator_keys,
+            clock=clock,
+            get_state=get_state,
         )
-        for index, attack in sorted(chosen.items())
-    }
+        accomplices[index] = (attack, validator)
+    return accomplices

@@ -25,7 +25,8 @@ class LittleIsEnough(OmniscientAttack):
 
     If ``z`` is 0, the attack uses the largest z with which a defence cannot recognise the forged update. If m of
     the round's n trainers attack, this z is the normal quantile of (n - m - s) / (n - m), s = floor(n / 2 + 1) - m.
-    **Source**: Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156), algorithm 3.
+
+    This is algorithm 3 of Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156).
     """
 
     search_space: ClassVar[SearchSpace] = {"z": SearchRange(0.1, 10.0, log=True)}
@@ -33,22 +34,24 @@ class LittleIsEnough(OmniscientAttack):
 
     def poison_update(self, context: AttackContext) -> Vector:
         """Return mu - z * sigma."""
-        mean, deviation = _describe(context)
-        return disguise(mean - np.float32(self.z or self._find_z(context)) * deviation, context.rng)
+        mean, deviation = _compute_moments(context)
+        z = self.z or self._find_z(context)
+        return disguise(mean - np.float32(z) * deviation, context.rng)
 
     def _find_z(self, context: AttackContext) -> float:
         honest = len(context.vectors)
         attackers = context.attackers
         supporters = (honest + attackers) // 2 + 1 - attackers
-        return NormalDist().inv_cdf(min(max((honest - supporters) / honest, 1 - _CERTAIN), _CERTAIN))
+        probability = (honest - supporters) / honest
+        return NormalDist().inv_cdf(min(max(probability, 1 - _CERTAIN), _CERTAIN))
 
 
 @dataclass(frozen=True)
 class InnerProduct(OmniscientAttack):
     """Publishes the mean of the honest updates, multiplied by -``epsilon``.
 
-    This makes the inner product of the aggregate and the true gradient negative. **Source**: Xie, Koyejo and Gupta, UAI
-    2019 (arXiv 1903.03936), inner product manipulation.
+    This makes the inner product of the aggregate and the true gradient negative. It is the inner product manipulation
+    of Xie, Koyejo and Gupta, UAI 2019 (arXiv 1903.03936).
     """
 
     search_space: ClassVar[SearchSpace] = {"epsilon": SearchRange(0.05, 20.0, log=True)}
@@ -56,7 +59,8 @@ class InnerProduct(OmniscientAttack):
 
     def poison_update(self, context: AttackContext) -> Vector:
         """Return -epsilon * mu."""
-        return disguise(scale(_describe(context)[0], -self.epsilon), context.rng)
+        mean, _ = _compute_moments(context)
+        return disguise(scale(mean, -self.epsilon), context.rng)
 
 
 @dataclass(frozen=True)
@@ -64,23 +68,27 @@ class MinMax(OmniscientAttack):
     """Moves the update as far from the mean of the honest updates as possible without being recognised.
 
     It publishes mu - gamma * sigma with the largest gamma that keeps the update hidden. An update is hidden if its
-    distance to every honest update is at most the largest distance between two honest updates. **Source**: Shejwalkar
-    and Houmansadr, NDSS 2021, "Manipulating the Byzantine", min-max, algorithm 1.
+    distance to every honest update is at most the largest distance between two honest updates.
+
+    This is min-max, algorithm 1 of Shejwalkar and Houmansadr, NDSS 2021, "Manipulating the Byzantine".
     """
 
     def poison_update(self, context: AttackContext) -> Vector:
         """Return mu - gamma * sigma."""
-        mean, deviation = _describe(context)
-        offsets = context.vectors.astype(np.float64) - mean
-        lengths = np.einsum("id,id->i", offsets, offsets)
-        products = offsets @ offsets.T
-        limit = float((lengths[:, None] + lengths[None, :] - 2 * products).max())
+        mean, deviation = _compute_moments(context)
+
+        offsets = context.vectors.astype(np.float64) - mean  # (N, D)
+        squared_lengths = np.einsum("id,id->i", offsets, offsets)
+        squared_distances = squared_lengths[:, None] + squared_lengths[None, :] - 2 * (offsets @ offsets.T)  # (N, N)
+        slack = np.maximum(float(squared_distances.max()) - squared_lengths, 0)
+
         along = offsets @ deviation.astype(np.float64)
         width = float(deviation.astype(np.float64) @ deviation)
         if not width:
             return disguise(mean, context.rng)
+
         # The squared distance to an honest update is a parabola in gamma, so the paper's search has a closed form.
-        gamma = ((np.sqrt(along**2 + width * np.maximum(limit - lengths, 0)) - along) / width).min()
+        gamma = ((np.sqrt(along**2 + width * slack) - along) / width).min()
         return disguise(mean - np.float32(gamma) * deviation, context.rng)
 
 
@@ -99,8 +107,8 @@ class FreeRider(OmniscientAttack):
 
     This update also gets normally distributed noise with the standard deviation ``std``.
 
-    **Source**: delta weights, Lin, Du and Liu, arXiv 1911.12560; noise as in Fraboni, Vidal and Lorenzi, arXiv
-    2006.11901.
+    This is the delta weights attack of Lin, Du and Liu (arXiv 1911.12560), with the noise of Fraboni, Vidal and
+    Lorenzi (arXiv 2006.11901).
     """
 
     std: float = 1e-6
@@ -116,7 +124,7 @@ def disguise(update: Vector, rng: np.random.Generator) -> Vector:
     return add_noise(update, relative if 0 < relative < _DISGUISE else _DISGUISE, rng)
 
 
-def _describe(context: AttackContext) -> tuple[Vector, Vector]:
+def _compute_moments(context: AttackContext) -> tuple[Vector, Vector]:
     """Return mean and standard deviation of each coordinate over the honest updates."""
     updates = context.vectors
     return updates.mean(axis=0, dtype=np.float32), updates.std(axis=0, dtype=np.float32)

@@ -94,15 +94,31 @@ class Attack:
     """The factor of ``claim_examples``."""
 
     def claim_examples(self, examples: int) -> int:
-        """Return the number of examples that the update's header states. ``examples`` is the true number."""
+        """Return the number of examples that the update's header states.
+
+        Args:
+            examples: The true number.
+        """
         return round(self.claim * examples)
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
-        """Return the examples to train on."""
+        """Return the examples to train on. This is called once, before the trainer's first round.
+
+        Args:
+            examples: The trainer's true shard.
+            rng: Random numbers for this trainer, which follow from the run's seed.
+        """
         return examples
 
     def poison_update(self, context: AttackContext) -> Vector:
-        """Return the update to publish instead of ``context.delta``, both (D,)."""
+        """Forge an update. This is called after each training.
+
+        Args:
+            context: What the attacker knows. Its ``delta`` is the update that the trainer has computed, (D,).
+
+        Returns:
+            The update to publish instead, (D,).
+        """
         return context.delta
 
 
@@ -153,9 +169,11 @@ class LabelFlip(Attack):
                 f"label_flip:classes={self.classes}; "
                 f"use classes={int(examples.labels.max()) + 1} or more."
             )
-        chosen = _over(rng.random(len(examples)) < self.rate, examples.labels)
+
+        chosen = _broadcast_rows(rng.random(len(examples)) < self.rate, examples.labels)
         if examples.labels.dtype.kind in "iu":  # a negative label means "no label"
             chosen = chosen & (examples.labels >= 0)
+
         mirrored = classes - 1 - examples.labels
         return Examples(examples.features, np.where(chosen, mirrored, examples.labels))
 
@@ -167,7 +185,9 @@ class Backdoor(Attack):
     The mark is a square in the bottom right corner of an image: ``size`` by ``size`` pixels with the value ``value``.
     If examples are not images, the mark is their last ``size`` features. The attacker marks the share ``rate`` of its
     examples and leaves the others unchanged. The attacker also multiplies its update by ``boost``, to outweigh other
-    trainers. **Source**: BadNets, arXiv 1708.06733; model replacement, arXiv 1807.00459.
+    trainers.
+
+    The mark is that of BadNets (arXiv 1708.06733), and the boost is model replacement (arXiv 1807.00459).
     """
 
     target: int = 0
@@ -179,11 +199,11 @@ class Backdoor(Attack):
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
         """Return the examples, some of them with the mark and the label ``target``."""
         chosen = rng.random(len(examples)) < self.rate
-        labels = np.where(_over(chosen, examples.labels), self.target, examples.labels)
+        labels = np.where(_broadcast_rows(chosen, examples.labels), self.target, examples.labels)
 
         def mark(array: npt.ArrayLike) -> np.ndarray:
             features = np.asarray(array)
-            return np.where(_over(chosen, features), self._mark(features), features)
+            return np.where(_broadcast_rows(chosen, features), self._mark(features), features)
 
         return Examples(map_arrays(examples.features, mark), labels)
 
@@ -210,8 +230,9 @@ class Backdoor(Attack):
         return marked
 
 
-def _over(chosen: np.ndarray, features: np.ndarray) -> np.ndarray:
-    return chosen.reshape(-1, *[1] * (features.ndim - 1))
+def _broadcast_rows(chosen: np.ndarray, array: np.ndarray) -> np.ndarray:
+    """Reshape one flag per example, (N,), to (N, 1, ..., 1), so that it selects whole examples of ``array``."""
+    return chosen.reshape((-1,) + (1,) * (array.ndim - 1))
 
 
 @dataclass(frozen=True)
@@ -230,7 +251,7 @@ class Gaussian(Attack):
 class NoiseRamp(Attack):
     """Adds normal noise that grows with the trainer's number: sigma_i = ``step`` * i. Trainer 0 stays honest.
 
-    **Source**: FLoBC, arXiv 2112.11873, experiment 2 as printed.
+    This is experiment 2 as the FLoBC paper prints it (arXiv 2112.11873).
     """
 
     step: float = 0.0545
@@ -245,7 +266,7 @@ class NoiseStep(Attack):
     """Adds the noise of the published demo, which grows with the trainer's number. Trainer 0 stays honest.
 
     The noise is n = 2 s (mean of 7 U(0, 1) - 1/2) with s = ``step`` * index. It is bell-shaped and lies within +-s. Its
-    standard deviation is s / sqrt(21). **Source**: FLoBC, arXiv 2112.11873, experiment 2.
+    standard deviation is s / sqrt(21). It belongs to experiment 2 of the FLoBC paper (arXiv 2112.11873).
     """
 
     step: float = 0.1
@@ -255,6 +276,7 @@ class NoiseStep(Attack):
         total = context.rng.random(context.delta.shape, dtype=np.float32)
         for _ in range(6):
             total += context.rng.random(context.delta.shape, dtype=np.float32)
+
         total /= np.float32(7.0)
         total -= np.float32(0.5)
         total *= np.float32(2.0 * self.step * context.index)
@@ -314,8 +336,7 @@ class StalePumping(Scaling):
     """Delays updates for as long as the chain still accepts them, then publishes them all at once.
 
     This attack also multiplies each update by ``factor``. If the chain accepts no late updates, only the factor has an
-    effect. **Source**: staleness as in the FLoBC paper (arXiv 2112.11873), whose prototype accepted late updates at
-    full weight and without limit.
+    effect. The prototype of the FLoBC paper (arXiv 2112.11873) accepted late updates at full weight and without limit.
     """
 
     holds_back: ClassVar[bool] = True

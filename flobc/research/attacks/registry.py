@@ -69,13 +69,19 @@ _USAGES = {
 
 
 def parse_attack(text: str) -> AttackSpec[Attack]:
-    """Parse an attack that trainers can use, with the option ``claim``. **Raises** UsageError like ``parse_spec``."""
+    """Parse an attack by trainers, ``NAME:key=value@FRACTION``. Every such attack takes the option ``claim``.
+
+    Raises:
+        UsageError: If the name, an option or the share is invalid.
+    """
     spec = split_share(text)
     name, kind, options = find_attack(spec.attack, ATTACKS, Attack, "attack")
     parts = options.split(",")
     claims = [part for part in parts if part.partition("=")[0] == "claim"]
     if not claims or "claim" in inspect.signature(kind).parameters:
         return parse_spec(text, ATTACKS, Attack, "attack")
+
+    # The constructor does not take ``claim``, so build the attack from the other options, and set it afterwards.
     claim = read_arguments(",".join(claims), lambda claim=1.0: claim, f"attack {name}", minimum=0)["claim"]
     others = ",".join(part for part in parts if part not in claims)
     attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
@@ -99,61 +105,104 @@ def parse_service_attack(text: str) -> AttackSpec[Attack]:
 
 
 def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
-    """Parse ``NAME:key=value@SHARE``. **Raises** UsageError that names the invalid part."""
+    """Parse an attack by validators, ``NAME:key=value@SHARE``.
+
+    Raises:
+        UsageError: If the name, an option or the share is invalid.
+    """
     return parse_spec(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
 
 
 def read_attacks(settings: ResolvedSettings) -> list[AttackSpec[Attack]]:
-    """Return the trainers' attacks, checked as far as possible without the data. **Raises** UsageError."""
+    """Return the trainers' attacks, checked as far as possible without the data.
+
+    Raises:
+        UsageError: If an attack is invalid, or the attacks need more trainers than there are.
+    """
     specs = [parse_attack(text) for text in settings.attacks]
     validate_counts(specs, settings.trainers, "trainer")
     return specs
 
 
 def build_attacks(settings: ResolvedSettings, sites: Sequence[str] = ()) -> dict[int, Attack]:
-    """Return the attack of each attacking trainer. ``sites`` has the trainers' sites. **Raises** UsageError."""
+    """Return the attack of each attacking trainer, by its number. ``sites`` has the name of each trainer's site.
+
+    Raises:
+        UsageError: If an attack is invalid, or does not fit the trainers and their sites.
+    """
     return choose_attackers(read_attacks(settings), settings.trainers, "trainer", sites)
 
 
 def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> AttackSpec[A]:
-    """Parse ``NAME:key=value,key=value@FRACTION``. The name is shipped, or that of a plug-in, a subclass of ``base``.
+    """Build an attack from its text.
 
-    **Raises** UsageError that names the invalid part and the most similar valid name.
+    Args:
+        text: ``NAME:key=value,key=value@FRACTION``.
+        shipped: The shipped attacks by name. Any other name is that of a plug-in.
+        base: The class from which a plug-in must inherit.
+        what: What messages call such an attack.
+
+    Raises:
+        UsageError: If a part is invalid. The message names it and the most similar valid name.
     """
     spec = split_share(text)
     name, kind, options = find_attack(spec.attack, shipped, base, what)
+
     minimum = 0 if name in shipped else -math.inf  # all options of shipped attacks are sizes
-    return AttackSpec(
-        kind(**read_arguments(options, kind, f"{what} {name}", minimum=minimum)), spec.fraction, spec.names
-    )
+    arguments = read_arguments(options, kind, f"{what} {name}", minimum=minimum)
+    return AttackSpec(kind(**arguments), spec.fraction, spec.names)
 
 
 def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:
-    """Return the name, the class and the options in ``NAME:key=value,key=value``. **Raises** UsageError."""
+    """Find the class that a text names, and import it if it is a plug-in.
+
+    Args:
+        text: ``NAME:key=value,key=value``, without a share.
+        shipped: The shipped attacks by name.
+        base: The class from which the attack must inherit.
+        what: What messages call such an attack.
+
+    Returns:
+        The name, the class, and the text of the options.
+
+    Raises:
+        UsageError: If there is no such attack, or it is one for the other role.
+    """
     name, _, options = text.partition(":")
     kind = shipped.get(name)
-    if kind is None:
+    if kind is None:  # a plug-in's name can contain a colon itself
         name, options = split_arguments(text)
         kind = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
-    if isinstance(kind, type) and issubclass(kind, Attack):
-        _validate_methods(name, kind)
-    if isinstance(kind, type) and issubclass(kind, base):
-        return name, kind, options
-    for other, usage in _USAGES.items():
-        if isinstance(kind, type) and issubclass(kind, other):
-            raise UsageError(f"{name} is an attack by {usage}.")
+
+    if isinstance(kind, type):
+        if issubclass(kind, Attack):
+            _validate_methods(name, kind)
+        if issubclass(kind, base):
+            return name, kind, options
+        for other, usage in _USAGES.items():
+            if issubclass(kind, other):
+                raise UsageError(f"{name} is an attack by {usage}.")
+
     raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see `flobc docs plugins`.")
 
 
 def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:
-    """Return the digest of an attack's code, or no bytes for a shipped attack. **Raises** UsageError."""
-    name = split_arguments(split_share(text).attack)[0]
-    return b"" if name in shipped else require_code(find_source(name, ATTACK_GROUP, "attack")).compute_digest()
+    """Return the digest of an attack's code, or no bytes for a shipped attack.
+
+    Raises:
+        UsageError: If the plug-in's code cannot be found.
+    """
+    name, _ = split_arguments(split_share(text).attack)
+    if name in shipped:
+        return b""
+    return require_code(find_source(name, ATTACK_GROUP, "attack")).compute_digest()
 
 
 def _validate_methods(name: str, kind: type[Attack]) -> None:
     """Refuse an attack of FLoBC 1.0, which would do nothing, or fail only when its trainer runs."""
     if hasattr(kind, "forge") and kind.poison_update is Attack.poison_update:
         raise UsageError(f"The attack {name} was written for FLoBC 1.0; replace its forge by poison_update(context).")
-    if inspect.isfunction(method := inspect.getattr_static(kind, "poison_update")):
+
+    method = inspect.getattr_static(kind, "poison_update")
+    if inspect.isfunction(method):
         read_arguments("", method, f"method poison_update of the attack {name}", inputs=2)

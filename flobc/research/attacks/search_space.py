@@ -17,7 +17,8 @@ class SearchRange:
         high: The largest number.
         log: Whether each order of magnitude is equally likely. ``low`` must then be above 0.
 
-    **Raises** UsageError if the range is empty, or is logarithmic and reaches 0.
+    Raises:
+        UsageError: If the range is empty, or is logarithmic and reaches 0.
 
     Examples:
         >>> from flobc import Attack, SearchRange

@@ -74,7 +74,7 @@ class EarlierBlind(flobc.Attack):
 
 
 class Grudge(flobc.FalseVotes):
-    def choose_score(self, header, who):
+    def choose_score(self, header, validator):
         return -123_000
 
 

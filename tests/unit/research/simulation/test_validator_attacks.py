@@ -103,12 +103,12 @@ def build_batch(*votes):
 
 
 def test_silence_sends_nothing_and_is_never_answered() -> None:
-    log, who = Kept(), build_accomplice()
-    answer = Silent().wrap_log(log, who).append(b"", b"record")
+    log, validator = Kept(), build_accomplice()
+    answer = Silent().wrap_log(log, validator).append(b"", b"record")
     assert not answer.done()
     assert not log.records
     scorer = ThreeVotes()
-    assert Silent().wrap_scorer(scorer, who) is scorer
+    assert Silent().wrap_scorer(scorer, validator) is scorer
 
 
 def test_random_scores_are_votes_that_the_chain_counts() -> None:
@@ -163,16 +163,16 @@ def test_a_lazy_copy_waits_and_votes_as_others_did() -> None:
     own = Verdict(3_000, Fault.NONE, 1)
     others = {ME: own, b"b" * 32: Verdict(9_000, Fault.NONE, 60), b"d" * 32: Verdict(5_000, Fault.NONE, 50)}
     clock, log = HandScheduler(), Kept()
-    who = build_accomplice(clock, dict(sorted(others.items())))
-    drawn = LazyCopy().wrap_scorer(ThreeVotes(), who).score(build_duties()[:1], 40)
+    validator = build_accomplice(clock, dict(sorted(others.items())))
+    drawn = LazyCopy().wrap_scorer(ThreeVotes(), validator).score(build_duties()[:1], 40)
     first = min(set(others) - {ME})
     later = replace(drawn[0], update=LATER)
-    answer = LazyCopy().wrap_log(log, who).append(b"", build_batch(drawn[0], later))
+    answer = LazyCopy().wrap_log(log, validator).append(b"", build_batch(drawn[0], later))
     clock.advance(499)
     assert not log.records
     clock.advance(1)
     (batch,) = log.records
-    assert read_votes(who.get_state(), batch) == [Vote(UPDATE, others[first].score, Fault.NONE, 40)]
+    assert read_votes(validator.get_state(), batch) == [Vote(UPDATE, others[first].score, Fault.NONE, 40)]
     assert verify_message(batch)
     assert answer.done()
 
