@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from flobc.research.experiments.trials import (  # loads torch, which the command line's help must not
-        ResourceUsage,
-        Trial,
-    )
+if TYPE_CHECKING:  # this import loads torch, which the command line's help must not
+    from flobc.research.experiments.trials import ResourceUsage, Trial
 
 
 class TrialObserver:

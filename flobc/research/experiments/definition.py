@@ -57,17 +57,20 @@ ScenarioValue = Annotated[Node, PlainValidator(_get_node)]
 
 
 class Point(FileModel):
-    """One value of an axis. ``at``: its position, if the axis has numbers. ``simulation``: its changes to the scenario.
+    """One value of an axis.
 
-    ``centralised`` replaces the federation by a single trainer that has all shards. With ``kept``, the optimizer keeps
-    its state through all rounds, and only the last model is tested. With ``restarted``, the optimizer starts again in
-    each round, as in a federation. ``best`` trains so for three times as long, and keeps the model with the lowest
-    validation loss. With ``per_site``, each site does that alone, on its own examples.
-
-    ``leakage`` names a privacy attack on the finished chain, and ``position`` the party that attacks.
-
-    ``worst_of`` lists attacks by trainers, usually one attack with several factors. Each is run, and the point shows
-    the one that does the most harm.
+    Attributes:
+        name: How tables, charts and claims name the point.
+        at: Its position, if the axis has numbers.
+        centralised: Replaces the federation by a single trainer that has all shards. With ``kept``, the optimizer keeps
+            its state through all rounds, and only the last model is tested. With ``restarted``, the optimizer starts
+            again in each round, as in a federation. ``best`` trains this way for three times as long, and keeps the
+            model with the lowest validation loss. With ``per_site``, each site does that alone, on its own examples.
+        leakage: A privacy attack on the finished chain.
+        position: The party that makes this privacy attack.
+        worst_of: Attacks by trainers, usually one attack with several factors. Each is run, and the point shows the one
+            that does the most harm.
+        simulation: The point's changes to the scenario.
     """
 
     name: Name
@@ -88,7 +91,7 @@ class Axis(FileModel):
     points: tuple[Point, ...] = ()
 
     @property
-    def numbers(self) -> bool:
+    def is_numeric(self) -> bool:
         """Whether every point has a number as its position on the axis."""
         return all(point.at is not None for point in self.points)
 
@@ -173,7 +176,7 @@ class Experiment(FileModel):
     notes: tuple[Prose, ...] = ()
     seeds: Annotated[int, parsed(whole(1, MAX_SEEDS))] = 5
     first_seed: Annotated[int, parsed(whole(0, 2**31))] = 1
-    """A report can so use other seeds than those with which its rules were tuned."""
+    """Lets a report use other seeds than those with which its rules were tuned."""
     simulation: ScenarioPart | None = None
     quick: ScenarioPart | None = None
     """Changes that ``--quick`` makes to every simulation."""
@@ -237,34 +240,47 @@ def load_experiment(given: str) -> ExperimentFile:
     Args:
         given: The name of a shipped experiment, or the path of a YAML file.
 
-    **Raises** UsageError for an unknown name or an invalid file, DataError if the file cannot be read.
+    Returns:
+        The checked experiment, with its name and the text of its file.
+
+    Raises:
+        UsageError: If the name is unknown, or the file is invalid.
+        DataError: If the file cannot be read.
 
     Examples:
         >>> from flobc import load_experiment
         >>> load_experiment("byzantine").name
         'byzantine'
     """
-    if given.endswith((_SUFFIX, ".yml")) or "/" in given:
-        path = Path(given)
-    else:
-        known = list_experiments()
-        if given not in known:
-            names = f"There are {', '.join(known)}" if known else "None came with this installation"
-            raise UsageError(
-                f"There is no experiment {given!r}{suggest(given, known)} {names}. The path of a YAML file works too."
-            )
-        path = known[given]
+    is_path = given.endswith((_SUFFIX, ".yml")) or "/" in given
+    path = Path(given) if is_path else _find_shipped(given)
     return read_experiment(path.name, load_text(path, "experiment", PAGE))
 
 
+def _find_shipped(name: str) -> Path:
+    known = list_experiments()
+    if name not in known:
+        names = f"There are {', '.join(known)}" if known else "None came with this installation"
+        raise UsageError(
+            f"There is no experiment {name!r}{suggest(name, known)} {names}. The path of a YAML file works too."
+        )
+    return known[name]
+
+
 def read_experiment(name: str, text: str) -> ExperimentFile:
-    """Like ``load_experiment``, but parse ``text``. **Raises** UsageError that names the file, line and key."""
+    """Parse and check the text of the experiment file ``name``.
+
+    Raises:
+        UsageError: If the experiment is invalid. The message names the file, line and key.
+    """
     source, root = parse_document(name, text, "experiment", PAGE)
     experiment = read_model(Experiment, source, root)
+
     source.require(experiment.parts, "parts", "must have at least one part.")
     _check_names(source, "parts", (part.name for part in experiment.parts))
     parts = tuple(_check_part(source, f"parts.{index}", part) for index, part in enumerate(experiment.parts))
     experiment = experiment.model_copy(update={"parts": parts})
+
     for key, claims in (("answer", experiment.answer), ("paper", experiment.paper)):
         for index, claim in enumerate(claims):
             _check_claim(source, f"{key}.{index}", claim, experiment)
@@ -275,22 +291,24 @@ def _check_names(source: SourceFile, path: str, names: Iterable[str]) -> None:
     seen: set[str] = set()
     for index, name in enumerate(names):
         at = f"{path}.{index}"
-        has = f"has the name {name!r}"
-        source.require(name not in seen, at, f"{has}, which another item has too; rename one.")
-        source.require("/" not in name, at, f"{has}, but names must not contain a slash; remove it.")
+        source.require(name not in seen, at, f"has the name {name!r}, which another item has too; rename one.")
+        source.require("/" not in name, at, f"has the name {name!r}, but names must not contain a slash; remove it.")
         seen.add(name)
 
 
 def _check_part(source: SourceFile, path: str, part: Part) -> Part:
+    """Check a part, and return it with the ``values`` of its axes turned into points."""
     source.require(part.axes, f"{path}.axes", "must have at least one axis.")
     _check_names(source, f"{path}.axes", (axis.name for axis in part.axes))
     axes = tuple(_check_axis(source, f"{path}.axes.{index}", axis) for index, axis in enumerate(part.axes))
     part = part.model_copy(update={"axes": axes})
+
     _check_leakage(source, path, part)
     others = [axis.name for axis in axes if axis.name not in part.baseline]
     _check_choices(source, f"{path}.baseline", part.baseline, part, others)
     searched = [axis for axis in axes if any(point.worst_of for point in axis.points)]
     source.require(len(searched) <= 1, f"{path}.axes", "have worst_of on several axes; keep it on one of them.")
+
     for index, name in enumerate(part.measures):
         _check_target(source, f"{path}.measures.{index}", name, part)
     for index, chart in enumerate(part.charts):
@@ -299,34 +317,40 @@ def _check_part(source: SourceFile, path: str, part: Part) -> Part:
 
 
 def _check_axis(source: SourceFile, path: str, axis: Axis) -> Axis:
+    """Check an axis, and return it with a point for each of its ``values``."""
     has_key = axis.key is not None
     has_values = bool(axis.values)
     has_points = bool(axis.points)
     source.require(has_key == has_values, path, "has only one of key and values; give both, or give points.")
     source.require(has_key != has_points, path, "needs either points, or a key with values.")
-    points = axis.points if axis.key is None else tuple(build_point(axis.key, node) for node in axis.values)
-    _check_names(source, f"{path}.{'points' if axis.points else 'values'}", (point.name for point in points))
+
+    if axis.key is None:
+        _check_names(source, f"{path}.points", (point.name for point in axis.points))
+        return axis
+
+    points = tuple(build_point(axis.key, node) for node in axis.values)
+    _check_names(source, f"{path}.values", (point.name for point in points))
     return axis.model_copy(update={"points": points})
 
 
 def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
     """Check that every trial has both an attack and a position, or that no trial has either."""
-    attacked, seen = (
-        any(all(getattr(point, name) is not None for point in axis.points) for axis in part.axes)
-        for name in ("leakage", "position")
-    )
-    has_some = any(
-        point.leakage is not None or point.position is not None for axis in part.axes for point in axis.points
-    )
-    sentence = "measures leakage, so it needs an axis whose points all have the key {}; add it."
-    needed = has_some or any(name in LEAKAGE_MEASURES for name in part.measures)
-    source.require(attacked or not needed, path, sentence.format("leakage"))
-    source.require(seen or not needed, path, sentence.format("position"))
+    points = [point for axis in part.axes for point in axis.points]
+    has_leakage_key = any(point.leakage is not None or point.position is not None for point in points)
+    has_leakage_measure = any(name in LEAKAGE_MEASURES for name in part.measures)
+    if not has_leakage_key and not has_leakage_measure:
+        return
+
+    for key in ("leakage", "position"):
+        has_axis = any(all(getattr(point, key) is not None for point in axis.points) for axis in part.axes)
+        sentence = f"measures leakage, so it needs an axis whose points all have the key {key}; add it."
+        source.require(has_axis, path, sentence)
 
 
 def _check_target(source: SourceFile, path: str, measure: str | None, part: Part) -> None:
     sentence = f"is {measure}, which requires a target; add the key target to the part."
     source.require(measure not in _TARGETED or part.target is not None, path, sentence)
+
     sentence = f"is {measure}, which requires a baseline; add the key baseline to the part."
     source.require(measure not in BASELINE_MEASURES or part.baseline, path, sentence)
 
@@ -338,15 +362,17 @@ def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> Non
     for name in _IGNORED[chart.kind]:
         source.require(getattr(chart, name) is None, f"{path}.{name}", f"has no effect on {kind}; leave it out.")
     _check_target(source, f"{path}.measure", chart.measure, part)
+
     used: list[str] = []
     for name in ("x", "y", "lines", "panels"):
         value = getattr(chart, name)
-        if value is None or (name == "x" and chart.kind == "curves"):
+        if value is None or (name == "x" and chart.kind == "curves"):  # the x of curves is no axis of the part
             continue
         _require_axis(source, f"{path}.{name}", value, part)
         sentence = f"is {value}, which the chart already shows; choose another axis."
         source.require(value not in used, f"{path}.{name}", sentence)
         used.append(value)
+
     if chart.kind == "curves":
         sentence = f"must be {' or '.join(CURVE_XS)} for curves, not {chart.x!r}."
         source.require(chart.x in CURVE_XS, f"{path}.x", sentence)
@@ -359,15 +385,21 @@ def _check_claim(source: SourceFile, path: str, claim: Claim, experiment: Experi
     source.require(claim.part in parts, f"{path}.part", sentence)
     part = parts[claim.part]
     _check_target(source, f"{path}.measure", claim.measure, part)
-    wanted = [name for name in ("at_most", "at_least", "highest", "lowest") if getattr(claim, name) is not None]
-    source.require(len(wanted) == 1, path, "needs exactly one of at_most, at_least, highest and lowest.")
-    used = [] if claim.over is None else [claim.over]
-    for axis in used:
-        _require_axis(source, f"{path}.over", axis, part)
-    if wanted[0] in ("highest", "lowest"):
-        sentence = f"has the key {wanted[0]}, so it must have the key over and must not have the key less."
+
+    conditions = [name for name in ("at_most", "at_least", "highest", "lowest") if getattr(claim, name) is not None]
+    source.require(len(conditions) == 1, path, "needs exactly one of at_most, at_least, highest and lowest.")
+    condition = conditions[0]
+
+    used = []
+    if claim.over is not None:
+        _require_axis(source, f"{path}.over", claim.over, part)
+        used.append(claim.over)
+
+    if condition in ("highest", "lowest"):
+        sentence = f"has the key {condition}, so it must have the key over and must not have the key less."
         source.require(used and claim.less is None, path, sentence)
-        _require_point(source, f"{path}.{wanted[0]}", getattr(claim, wanted[0]), part.get_axis(used[0]))
+        _require_point(source, f"{path}.{condition}", getattr(claim, condition), part.get_axis(used[0]))
+
     _check_choices(source, f"{path}.of", claim.of, part, used)
     if claim.less is not None:
         # ``less`` may select one point of the axis ``over``
@@ -385,9 +417,11 @@ def _check_choices(source: SourceFile, path: str, choices: Choices, part: Part, 
         _require_axis(source, at, name, part)
         source.require(name not in used, at, "is an axis that is shown with all its points; leave it out here.")
         _require_point(source, at, point, part.get_axis(name))
-    for axis in part.axes if part.vary == "grid" else ():
-        sentence = f"must select a point of the axis {axis.name!r}; add it."
-        source.require(axis.name in used or axis.name in choices, path, sentence)
+
+    if part.vary == "grid":
+        for axis in part.axes:
+            sentence = f"must select a point of the axis {axis.name!r}; add it."
+            source.require(axis.name in used or axis.name in choices, path, sentence)
 
 
 def _require_axis(source: SourceFile, path: str, name: str, part: Part) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, NamedTuple
 
 from flobc.analysis.absences import compute_attendance
 from flobc.analysis.problem_notices import NoticeWatch
@@ -21,7 +21,7 @@ from flobc.chain.run_directory import Stores
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import BY_SITE
 from flobc.learning.data.site_results import train_alone
-from flobc.learning.task_api.task import Examples, Task, Vector, concatenate
+from flobc.learning.task_api.task import Examples, Task, TrainSettings, Vector, concatenate
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
 from flobc.preparation.data_shards import build_shards
@@ -53,12 +53,24 @@ _POINTS = "points"
 _MINUTE_MS = 60_000
 
 
+class RoundTest(NamedTuple):
+    """The test of one round's model: when its block was certified, and its accuracy in percent."""
+
+    height: int
+    virtual_ms: int
+    accuracy: float
+
+
 @dataclass(frozen=True)
 class TrialResult:
-    """The result of one trial: its record, and the time and memory of the run that produced it.
+    """The result of one trial.
 
-    ``position`` selects an attacker's results, if the trial measures leakage. ``attack`` is the attack
-    that was selected as the worst, if the trial's point has ``worst_of``.
+    Attributes:
+        record: What ``measure`` returned.
+        seconds: The processor time of the run that produced the record, if it is known.
+        memory_bytes: The peak memory of that run, if it is known.
+        position: Selects an attacker's results, if the trial measures leakage.
+        attack: The attack that was selected as the worst, if the trial's point has ``worst_of``.
     """
 
     record: Record
@@ -72,32 +84,38 @@ class TrialResult:
         column: list[Any] = self.record["rounds"].get(name, [])
         return column
 
-    def list_tests(self) -> list[tuple[int, int, float]]:
-        """Return the round, the virtual time in milliseconds and the test accuracy in percent of each tested model."""
-        columns = (self.get_column(name) for name in ("height", "virtual_ms", "test_accuracy"))
+    def list_tests(self) -> list[RoundTest]:
+        """Return the tests of all rounds whose model was tested."""
+        heights = self.get_column("height")
+        times_ms = self.get_column("virtual_ms")
+        accuracies = self.get_column("test_accuracy")
         return [
-            (height, at_ms, _PERCENT * accuracy)
-            for height, at_ms, accuracy in zip(*columns, strict=True)
+            RoundTest(height, virtual_ms, _PERCENT * accuracy)
+            for height, virtual_ms, accuracy in zip(heights, times_ms, accuracies, strict=True)
             if accuracy is not None
         ]
 
 
 Compute = Callable[[TrialResult, float | None], float | None]
+"""Gets a trial's result and its target. Returns a number, or None if the trial does not have this number."""
 
 
 @dataclass(frozen=True)
 class Measure:
     """A number about a trial.
 
-    ``compute`` gets the trial's result and the target accuracy in percent. It returns the number, or None if the trial
-    does not have this number.
+    Attributes:
+        title: The text of table headings and chart axes.
+        unit: The unit, or an empty string for a count.
+        compute: Computes the number. Its target is the part's target accuracy in percent, or for one of
+            ``BASELINE_MEASURES`` the baseline's value.
+        timed: Whether the number depends on the machine and is therefore not reproducible.
     """
 
     title: str
     unit: str
     compute: Compute
     timed: bool = False
-    """Whether the number depends on the machine and is therefore not reproducible."""
 
     @property
     def possible(self) -> Range:
@@ -110,14 +128,16 @@ class Measure:
         return f"{self.title} ({self.unit})" if self.unit else self.title
 
 
-def _of_tests(choose: Callable[[list[tuple[int, int, float]]], float], *, at_target: bool = False) -> Compute:
+def _of_tests(choose: Callable[[list[RoundTest]], float], *, at_target: bool = False) -> Compute:
     """Return a function that applies ``choose`` to a trial's tests. If there are no tests, the function returns None.
 
     With ``at_target``, only tests with at least the target accuracy count.
     """
 
     def compute(trial: TrialResult, target: float | None) -> float | None:
-        tests = [test for test in trial.list_tests() if not at_target or (target is not None and test[2] >= target)]
+        tests = trial.list_tests()
+        if at_target:
+            tests = [test for test in tests if target is not None and test.accuracy >= target]
         return choose(tests) if tests else None
 
     return compute
@@ -128,8 +148,8 @@ def _ratio(value: Callable[[TrialResult], float | None], count: Callable[[TrialR
 
     def compute(trial: TrialResult, _: float | None) -> float | None:
         numerator = value(trial)
-        by = count(trial)
-        return None if numerator is None or not by else numerator / by
+        denominator = count(trial)
+        return None if numerator is None or not denominator else numerator / denominator
 
     return compute
 
@@ -139,9 +159,13 @@ def _per_round(value: Callable[[TrialResult], float | None]) -> Compute:
 
 
 def _of_record(name: str, factor: int = 1) -> Compute:
-    return _ratio(
-        lambda trial: None if trial.record.get(name) is None else factor * float(trial.record[name]), lambda _: 1
-    )
+    """Return a function that reads one value of the record, if it has it, and multiplies it by ``factor``."""
+
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        value = trial.record.get(name)
+        return None if value is None else factor * float(value)
+
+    return compute
 
 
 def _of_trainers(name: str, choose: Callable[[str], bool], combine: Callable[[list[float]], float]) -> Compute:
@@ -159,14 +183,15 @@ def _of_trainers(name: str, choose: Callable[[str], bool], combine: Callable[[li
 
 
 def _of_leakage(*names: str) -> Compute:
-    """Return a function that reads what was ``leakage`` or ``guessed`` from a position.
+    """Return a function that reads what was ``found`` or ``guessed`` from the trial's position.
 
     With two names, it subtracts the second value from the first.
     """
 
     def compute(trial: TrialResult, _: float | None) -> float | None:
-        leakage = [trial.record.get("leakage", {}).get(name, {}).get(trial.position) for name in names]
-        return None if None in leakage else float(leakage[0] - sum(leakage[1:]))
+        leakage = trial.record.get("leakage", {})
+        values = [leakage.get(name, {}).get(trial.position) for name in names]
+        return None if None in values else float(values[0] - sum(values[1:]))
 
     return compute
 
@@ -179,7 +204,7 @@ def _count_rounds_to_baseline(trial: TrialResult, baseline: float | None) -> flo
     tests = trial.list_tests()
     if baseline is None or not tests:
         return None
-    return next((height for height, _, accuracy in tests if accuracy >= baseline), tests[-1][0] + 1)
+    return next((test.height for test in tests if test.accuracy >= baseline), tests[-1].height + 1)
 
 
 def _compute_gain(trial: TrialResult, baseline: float | None) -> float | None:
@@ -201,8 +226,9 @@ def _test_at_equal_work(trial: TrialResult, trainings: float | None) -> float | 
     totals = list(itertools.accumulate(_list_trainings(trial)))
     if trainings is None or not totals or totals[-1] < trainings:
         return None
+
     spent = dict(zip(trial.get_column("height"), totals, strict=True))
-    accuracies = [accuracy for height, _, accuracy in trial.list_tests() if spent[height] <= trainings]
+    accuracies = [test.accuracy for test in trial.list_tests() if spent[test.height] <= trainings]
     return accuracies[-1] if accuracies else None
 
 
@@ -210,26 +236,32 @@ def _kilobytes_per_round(column: str) -> Compute:
     return _per_round(lambda trial: sum(trial.get_column(column)) / 1000)
 
 
+def _find_best(tests: Sequence[RoundTest]) -> RoundTest:
+    return max(tests, key=lambda test: test.accuracy)
+
+
 def _count_rejected(trial: TrialResult) -> int:
     return sum(sum(counts.values()) for counts in trial.get_column("rejected"))
 
 
 MEASURES: dict[str, Measure] = {
-    "final_accuracy": Measure("test accuracy of the last round", "%", _of_tests(lambda tests: tests[-1][2])),
+    "final_accuracy": Measure("test accuracy of the last round", "%", _of_tests(lambda tests: tests[-1].accuracy)),
     "settled_accuracy": Measure(
         f"test accuracy, mean of the last {LAST_ROUNDS} rounds",
         "%",
-        _of_tests(lambda tests: statistics.fmean(test[2] for test in tests[-LAST_ROUNDS:])),
+        _of_tests(lambda tests: statistics.fmean(test.accuracy for test in tests[-LAST_ROUNDS:])),
     ),
-    "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: max(test[2] for test in tests))),
-    "best_round": Measure("round of the best", "", _of_tests(lambda tests: max(tests, key=lambda test: test[2])[0])),
+    "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: _find_best(tests).accuracy)),
+    "best_round": Measure("round of the best", "", _of_tests(lambda tests: _find_best(tests).height)),
     "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
     "accuracy_gain": Measure("above the baseline", _POINTS, _compute_gain),
     "equal_work_accuracy": Measure("test accuracy after as many trainings as the baseline", "%", _test_at_equal_work),
     "trainings": Measure("trainings in all", "", lambda trial, _: sum(_list_trainings(trial)) or None),
     "rounds_to_baseline": Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
-    "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
-    "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
+    "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0].height, at_target=True)),
+    "target_s": Measure(
+        "virtual time to the target", "s", _of_tests(lambda tests: tests[0].virtual_ms / 1000, at_target=True)
+    ),
     "virtual_s": Measure("virtual time in all", "s", lambda trial, _: float(trial.record["virtual_ms"]) / 1000),
     "rounds_per_minute": Measure(
         "rounds a virtual minute",
@@ -279,8 +311,22 @@ MAX_FOLLOWED = 20
 """With more trainers than this, a record does not list each trainer's trust by round."""
 _DIGITS = 6
 _ROUND_NAMES = (
-    *("height", "virtual_ms", "closing", "test_accuracy", "test_loss", "metric", "loss", "accepted", "rejected"),
-    *("unused", "payload_bytes", "log_bytes", "mean_staleness", "max_staleness", "awake", "late"),
+    "height",
+    "virtual_ms",
+    "closing",
+    "test_accuracy",
+    "test_loss",
+    "metric",
+    "loss",
+    "accepted",
+    "rejected",
+    "unused",
+    "payload_bytes",
+    "log_bytes",
+    "mean_staleness",
+    "max_staleness",
+    "awake",
+    "late",
 )
 _TRAINER_NAMES = ("examples", "training_ms", "trust_share", "mean_weight", "accepted", "rejected", "late", "attack")
 
@@ -301,23 +347,36 @@ LEAKAGE_MEASURES = ("found", "guessed", "advantage")
 
 
 def measure(text: str, centralised: str | None, leakage: str | None, data_directory: Path | None) -> Record:
-    """Run a trial and return its record. ``leakage`` names a privacy attack on the finished chain.
+    """Run a trial and return its record.
 
-    **Raises** UsageError for an invalid simulation, DataError if data is missing, VerificationError if the chain is
-    invalid.
+    Args:
+        text: The trial's whole scenario, as YAML.
+        centralised: How to train without a chain, as in ``Point``, or None to run the chain.
+        leakage: The name of a privacy attack on the finished chain, or None.
+        data_directory: Where this machine stores data sets.
+
+    Raises:
+        UsageError: If the simulation is invalid.
+        DataError: If data is missing.
+        VerificationError: If the finished chain is invalid.
     """
     simulation = read_simulation("trial.yaml", text, data_directory=data_directory)
     task = get_task(simulation.settings.task)
+
     if centralised == "per_site":
         return measure_sites_alone(simulation, task)
     if centralised is not None:
         return measure_central(simulation, task, centralised)
     if leakage is None:
         return measure_simulation(simulation, task)
+
+    # Each attacker reads the stored chain, as the real party would.
     with TemporaryDirectory(prefix="flobc-trial-") as folder:
         record = measure_simulation(simulation, task, Path(folder))
-        parties = prepare_simulation(simulation, task), build_shards(simulation.settings, task)
-        return record | {"leakage": attack_chain(Path(folder), *parties, simulation.settings.seed, leakage)}
+        prepared = prepare_simulation(simulation, task)
+        shards = build_shards(simulation.settings, task)
+        record["leakage"] = attack_chain(Path(folder), prepared, shards, simulation.settings.seed, leakage)
+    return record
 
 
 def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path | None = None) -> Record:
@@ -328,17 +387,25 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
     recorder = TrustRecorder()
     result, stopped = run_trial(simulation, task, directory=directory, observer=recorder)
     result.verify(full=False)
+
+    if not stopped:
+        status = "finished"
+    elif result.virtual_ms >= simulation.scenario.run.time_limit:
+        status = "time over"
+    else:
+        status = "stopped"  # no node could continue
+
     prepared = result.prepared
-    is_over = result.virtual_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
     vector = result.stores.models.get(result.state.head.header.model)
     attackers = {prepared.trainers[index].public_key for index in result.attacks}
     traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
     accuracies = None if vector is None else result.shards.measure_sites(task, vector)
+
     return {
         **_describe(result, recorder),
         "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
         "bits_per_parameter": traffic.bits_per_parameter,
-        "status": ("time over" if is_over else "stopped") if stopped else "finished",
+        "status": status,
         "reason": stopped,
         "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, result.test_set),
         "worst_site": find_worst_site(simulation, result.site_nodes, accuracies),
@@ -350,15 +417,19 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 def measure_notices(
     state: ChainState, stores: Stores, sites: Sequence[SiteNodes], task: Task, attackers: set[bytes]
 ) -> Record:
-    """Return whether a chain ends with a notice, and who stands out: in a notice, or in the table of sites.
+    """Return whether a chain ends with a notice, and which sites stand out: in a notice, or in the table of sites.
 
     A task that simulates a mistake names the site in ``mistaken_site``. All others that do not attack are healthy.
     """
-    watch = NoticeWatch(state.genesis.params, filter(None, map(stores.blocks.get, range(1, state.height + 1))), sites)
+    blocks = (stores.blocks.get(height) for height in range(1, state.height + 1))
+    watch = NoticeWatch(state.genesis.params, filter(None, blocks), sites)
     notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
+
     named = {key for notice in notices for key in notice.parties}
-    if (table := watch.build_table()) is not None:
+    table = watch.build_table()
+    if table is not None:
         named |= {bytes.fromhex(row.trainer) for row in table.rows if row.finding}
+
     mistaken = {site.trainer for site in sites if site.name == getattr(task, "mistaken_site", None)}
     return {
         "warned": bool(notices),
@@ -370,7 +441,8 @@ def measure_notices(
 def _describe(result: RunResult, recorder: TrustRecorder) -> Record:
     rounds = list_rounds(result)
     trainers = result.trainers
-    followed = len(trainers) <= MAX_FOLLOWED
+    is_followed = len(trainers) <= MAX_FOLLOWED
+
     return {
         "version": __version__,
         "head": result.state.head_digest.hex(),
@@ -380,7 +452,7 @@ def _describe(result: RunResult, recorder: TrustRecorder) -> Record:
         "deviations": result.deviations,
         "rounds": {name: [_get_value(row, name) for row in rounds] for name in _ROUND_NAMES},
         "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
-        "trust": [shares for _, shares in sorted(recorder.shares.items())] if followed else [],
+        "trust": [shares for _, shares in sorted(recorder.shares.items())] if is_followed else [],
     }
 
 
@@ -416,18 +488,15 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
     settings = simulation.settings
     prepared = prepare_simulation(simulation, task)
     shards = build_shards(settings, task)
-    alike = settings.partition == "shared"
-    examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
+    distinct_shards = 1 if settings.partition == "shared" else settings.trainers
+    examples = concatenate([shards.trainers[index] for index in range(distinct_shards)])
+
+    # An optimizer keeps its state only within one call of ``train``.
+    calls = 1 if kind == "kept" else settings.rounds
+    rounds_per_call = settings.rounds if kind == "kept" else 1
+    training = _scale_training(prepared.settings.training, rounds_per_call, settings.trainers)
+
     vector = prepared.initial_model
-    # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
-    times, calls = (settings.rounds, 1) if kind == "kept" else (1, settings.rounds)
-    epochs = prepared.settings.training.epochs
-    steps = prepared.settings.training.steps
-    training = dataclasses.replace(
-        prepared.settings.training,
-        epochs=None if epochs is None else epochs * times,
-        steps=None if steps is None else steps * times * settings.trainers,
-    )
     tests = []
     if kind == "best":
         rounds = [training.at_round(height) for height in range(settings.rounds)]
@@ -437,24 +506,37 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
         for call in range(calls):
             vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
             tests.append(task.evaluate(vector, shards.test))
+
     columns = {"test_accuracy": [test.accuracy for test in tests], "test_loss": [test.loss for test in tests]}
-    return _describe_without_chain(
-        simulation, list_sites(prepared, shards), columns, shards.measure_sites(task, vector)
+    site_nodes = list_sites(prepared, shards)
+    return _describe_without_chain(simulation, site_nodes, columns, shards.measure_sites(task, vector))
+
+
+def _scale_training(training: TrainSettings, rounds: int, trainers: int) -> TrainSettings:
+    """Return settings for as much work as all trainers do in these rounds. An epoch already covers all shards."""
+    return dataclasses.replace(
+        training,
+        epochs=None if training.epochs is None else training.epochs * rounds,
+        steps=None if training.steps is None else training.steps * rounds * trainers,
     )
 
 
 def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
     """Let each site train its own model, and test it on its own kind of data. The mean is weighted by their sizes.
 
-    A site without test examples is not in the mean. **Raises** UsageError unless each site has its own validation
-    data, and the test data can be divided by site.
+    A site without test examples is not in the mean.
+
+    Raises:
+        UsageError: If a site has no validation data of its own, or the test data cannot be divided by site.
     """
     settings = simulation.settings
     if settings.validator_partition != BY_SITE:
         raise UsageError(f"A site alone needs its own validation data; set data.validator_partition to {BY_SITE}.")
+
     prepared = prepare_simulation(simulation, task)
     shards = build_shards(settings, task)
     rounds = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
+
     accuracies = []
     for site in range(settings.trainers):
         vector = train_alone(task, prepared.initial_model, shards.trainers[site], shards.validators[site], rounds)
@@ -464,6 +546,7 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
                 "A site alone is tested on its own kind of data; give the test set all groups and classes."
             )
         accuracies.append(everywhere[site])
+
     sizes = {site: len(shards.trainers[site]) for site, accuracy in enumerate(accuracies) if not math.isnan(accuracy)}
     mean = statistics.fmean([accuracies[site] for site in sizes], list(sizes.values())) if sizes else math.nan
     return _describe_without_chain(simulation, list_sites(prepared, shards), {"test_accuracy": [mean]}, accuracies)
@@ -473,11 +556,12 @@ def _describe_without_chain(
     simulation: SimulationSpec,
     site_nodes: Sequence[SiteNodes],
     columns: dict[str, list[float]],
-    sites: list[float] | None,
+    site_accuracies: list[float] | None,
 ) -> Record:
     """Return the record of a training whose last rounds have the test results in ``columns``."""
     last = simulation.settings.rounds
     count = len(columns["test_accuracy"])
+
     return {
         "version": __version__,
         "status": "finished",
@@ -492,5 +576,5 @@ def _describe_without_chain(
         },
         "trainers": {name: [] for name in _TRAINER_NAMES},
         "trust": [],
-        "worst_site": find_worst_site(simulation, site_nodes, sites),
+        "worst_site": find_worst_site(simulation, site_nodes, site_accuracies),
     }

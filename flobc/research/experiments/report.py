@@ -11,7 +11,7 @@ from flobc.report.confidence_intervals import INTERVALS, get_interval
 from flobc.report.plots import AxisLabels, Gallery, HeatPanel, Line, Panel, draw_heat, draw_images, draw_lines
 from flobc.report.writer import build_json, write_files
 from flobc.research.experiments.definition import Chart, Experiment
-from flobc.research.experiments.measures import MEASURES
+from flobc.research.experiments.measures import MEASURES, TrialResult
 from flobc.research.experiments.privacy_attacks.evaluation import ORIGINAL, SAMPLE
 from flobc.research.experiments.privacy_attacks.image_serialization import Pictures, decode_pictures
 from flobc.research.experiments.statistics import (
@@ -40,28 +40,33 @@ def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
         return _draw_heat_map(chart, part_results, path)
     if chart.kind == "images":
         return _draw_images(chart, part_results, path)
-    build = {"curves": _build_curves, "trust": _build_trust, "points": _build_points}[chart.kind]
-    panels = [
-        Panel(name, tuple(build(chart, part_results, at))) for name, at in _vary(chart.panels, part_results, chart.only)
-    ]
-    panels = [panel for panel in panels if panel.lines]
+
+    build_lines = {"curves": _build_curves, "trust": _build_trust, "points": _build_points}[chart.kind]
+    panels = []
+    for title, chosen in _vary(chart.panels, part_results, chart.only):
+        lines = tuple(build_lines(chart, part_results, chosen))
+        if lines:
+            panels.append(Panel(title, lines))
+
     if panels:
         draw_lines(_build_labels(chart, part_results), panels, path)
     return bool(panels)
 
 
 def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
-    """Draw the first seed's private images, and what came back at each point of the axis ``y``."""
+    """Draw the first seed's private images, and their reconstructions at each point of the axis ``y``."""
     galleries = []
     for title, chosen in _vary(chart.panels, part_results, chart.only):
         rows: dict[str, Pictures] = {}
         for name, points in _vary(chart.y, part_results, chosen):
-            for result in list(part_results.get_seeds(part_results.select_points(points)).values())[:1]:
-                images = decode_pictures(result.record.get("leakage", {}))
-                shown = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: result.position}
+            results = _list_results(part_results, points)
+            if results:
+                images = decode_pictures(results[0].record.get("leakage", {}))
+                shown = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: results[0].position}
                 rows |= {label: images[row] for label, row in shown.items() if row in images}
         if rows:
             galleries.append(Gallery(title, rows))
+
     if galleries:
         draw_images(chart.title, galleries, path)
     return bool(galleries)
@@ -70,13 +75,15 @@ def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
 def _build_labels(chart: Chart, part_results: PartResults) -> AxisLabels:
     if chart.kind == "trust":
         return AxisLabels(chart.title, _ROUND, _TRUST, whole_x=True)
+
     log_x = chart.scale in ("log", "log_log")
     log_y = chart.scale == "log_log"
     if chart.kind == "curves":
         x = _CURVE_LABELS[str(chart.x)]
         return AxisLabels(chart.title, x, _ACCURACY, whole_x=x == _ROUND, log_x=log_x, log_y=log_y)
+
     axis = part_results.part.get_axis(str(chart.x))
-    names = () if axis.numbers else tuple(point.name for point in axis.points)
+    names = () if axis.is_numeric else tuple(point.name for point in axis.points)
     return AxisLabels(chart.title, axis.name, MEASURES[str(chart.measure)].label, names, log_x=log_x, log_y=log_y)
 
 
@@ -92,19 +99,27 @@ def _vary(name: str | None, part_results: PartResults, chosen: dict[str, str]) -
         yield point.name, {**chosen, name: point.name}
 
 
+def _list_results(part_results: PartResults, chosen: dict[str, str]) -> list[TrialResult]:
+    """Return the results of all seeds at the ``chosen`` points."""
+    return list(part_results.get_seeds(part_results.select_points(chosen)).values())
+
+
 def _build_curves(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
     for name, points in _vary(chart.lines, part_results, chosen):
-        results = list(part_results.get_seeds(part_results.select_points(points)).values())
+        results = _list_results(part_results, points)
         if chart.x == "time":
             curve = build_time_curve(results, chart.until)
+        elif chart.x == "bytes":
+            curve = build_bytes_curve(results)
         else:
-            curve = build_bytes_curve(results) if chart.x == "bytes" else build_round_curve(results)
+            curve = build_round_curve(results)
+
         if curve.xs:
             yield _build_line(name, curve)
 
 
 def _build_trust(_: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
-    curves = build_trust_curves(list(part_results.get_seeds(part_results.select_points(chosen)).values()))
+    curves = build_trust_curves(_list_results(part_results, chosen))
     for trainer, curve in enumerate(curves):
         yield _build_line(f"trainer {trainer}", curve)
 
@@ -112,45 +127,45 @@ def _build_trust(_: Chart, part_results: PartResults, chosen: dict[str, str]) ->
 def _build_points(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
     axis = part_results.part.get_axis(str(chart.x))
     for name, points in _vary(chart.lines, part_results, chosen):
-        measured = [
-            (float(index if point.at is None or not axis.numbers else point.at), estimate)
-            for index, point in enumerate(axis.points)
-            if (
-                estimate := part_results.estimate(
-                    part_results.select_points({**points, axis.name: point.name}), str(chart.measure)
-                )
-            )
-        ]
-        if measured:
-            yield _build_line(name, Curve(*zip(*measured, strict=True)), bars=True)
+        xs = []
+        estimates = []
+        for index, point in enumerate(axis.points):
+            selected = part_results.select_points({**points, axis.name: point.name})
+            estimate = part_results.estimate(selected, str(chart.measure))
+            if estimate is not None:
+                xs.append(float(point.at if axis.is_numeric and point.at is not None else index))
+                estimates.append(estimate)
+
+        if estimates:
+            yield _build_line(name, Curve(tuple(xs), tuple(estimates)), bars=True)
 
 
 def _build_line(name: str, curve: Curve, *, bars: bool = False) -> Line:
-    estimates = curve.estimates
-    return Line(name, curve.xs, [estimate.mean for estimate in estimates], list(map(get_interval, estimates)), bars)
+    means = [estimate.mean for estimate in curve.estimates]
+    intervals = [get_interval(estimate) for estimate in curve.estimates]
+    return Line(name, curve.xs, means, intervals, bars=bars)
 
 
 def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
-    columns, rows = (part_results.part.get_axis(str(name)) for name in (chart.x, chart.y))
-    row_names, column_names = (tuple(point.name for point in axis.points) for axis in (rows, columns))
+    columns = part_results.part.get_axis(str(chart.x))
+    rows = part_results.part.get_axis(str(chart.y))
+    column_names = tuple(point.name for point in columns.points)
+    row_names = tuple(point.name for point in rows.points)
 
     def get_mean(chosen: dict[str, str], row: str, column: str) -> float | None:
         points = part_results.select_points({**chosen, columns.name: column, rows.name: row})
         estimate = part_results.estimate(points, str(chart.measure))
         return None if estimate is None else estimate.mean
 
-    panels = [
-        HeatPanel(
-            title,
-            row_names,
-            column_names,
-            tuple(tuple(get_mean(chosen, row, column) for column in column_names) for row in row_names),
-        )
-        for title, chosen in _vary(chart.panels, part_results, chart.only)
-    ]
+    panels = []
+    for title, chosen in _vary(chart.panels, part_results, chart.only):
+        means = tuple(tuple(get_mean(chosen, row, column) for column in column_names) for row in row_names)
+        panels.append(HeatPanel(title, row_names, column_names, means))
     if all(value is None for panel in panels for row in panel.values for value in row):
         return False
-    draw_heat(AxisLabels(f"{chart.title}: {MEASURES[str(chart.measure)].label}", columns.name, rows.name), panels, path)
+
+    measure = MEASURES[str(chart.measure)]
+    draw_heat(AxisLabels(f"{chart.title}: {measure.label}", columns.name, rows.name), panels, path)
     return True
 
 
@@ -167,7 +182,18 @@ _MAX_FAILURES = 20
 
 @dataclass(frozen=True)
 class ExperimentSummary:
-    """The verdicts of an experiment and how it was run: command, seeds, machines, and missing or failed trials."""
+    """The verdicts of an experiment, and how it was run.
+
+    Attributes:
+        verdicts: The result of each claim; first those of the answer, then those of the paper.
+        command: The command line that repeats the experiment.
+        seeds: Which seeds were used, in words.
+        machines: A description of each kind of machine that computed trials.
+        trials: The number of distinct trials.
+        missing: How many of them have no result.
+        failures: The trials that ended without a result in this run.
+        seconds: The processor time of all trials together.
+    """
 
     verdicts: Sequence[Verdict]
     command: str
@@ -183,22 +209,22 @@ def write_report(
     directory: Path, name: str, experiment: Experiment, all_results: Sequence[PartResults], summary: ExperimentSummary
 ) -> None:
     """Write ``report.md``, ``report.csv``, ``trials.csv``, ``report.json`` and the pictures into ``directory``."""
-    rows = [row for part in all_results for row in _iterate_rows(part)]
-    measures = list(dict.fromkeys(name for part in experiment.parts for name in part.measures))
-    titles = [
-        *("part", "point", "seeds", "unfinished"),
-        *(title for item in measures for title in (item, f"{item}_low", f"{item}_high", f"{item}_seeds")),
-    ]
+    measures = list(dict.fromkeys(measure for part in experiment.parts for measure in part.measures))
+
+    point_rows = [row for part in all_results for row in _iterate_rows(part)]
+    point_titles = ["part", "point", "seeds", "unfinished"]
+    for measure in measures:
+        point_titles += [measure, f"{measure}_low", f"{measure}_high", f"{measure}_seeds"]
+
+    trial_rows = [row for part in all_results for row in _iterate_trials(part)]
+    trial_titles = ["part", "point", "seed", "status", "height", "head", *measures]
+
+    pictures = list(_draw_all(directory, all_results))
     texts = {
-        f"{REPORT}.csv": build_csv(titles, rows),
-        "trials.csv": build_csv(
-            ["part", "point", "seed", "status", "height", "head", *measures],
-            [row for part in all_results for row in _iterate_trials(part)],
-        ),
-        f"{REPORT}.json": build_json(_describe(name, experiment, rows, summary.verdicts)),
-        f"{REPORT}.md": _build_markdown(
-            name, experiment, all_results, list(_draw_all(directory, all_results)), summary
-        ),
+        f"{REPORT}.csv": build_csv(point_titles, point_rows),
+        "trials.csv": build_csv(trial_titles, trial_rows),
+        f"{REPORT}.json": build_json(_describe(name, experiment, point_rows, summary.verdicts)),
+        f"{REPORT}.md": _build_markdown(name, experiment, all_results, pictures, summary),
     }
     write_files(directory, texts)
 
@@ -216,6 +242,7 @@ def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
         results = part_results.get_seeds(points)
         row: dict[str, Any] = {"part": part_results.part.name, "point": "/".join(points), "seeds": len(results)}
         row["unfinished"] = sum(result.record["status"] != "finished" for result in results.values())
+
         for name in part_results.part.measures:
             if MEASURES[name].timed:
                 continue
@@ -235,6 +262,7 @@ def _iterate_trials(part_results: PartResults) -> Iterator[dict[str, Any]]:
             point = "/".join(points if result.attack is None else (*points, result.attack))
             row = {"part": part_results.part.name, "point": point, "seed": seed}
             row |= {name: record[name] for name in ("status", "height", "head")}
+
             for name in part_results.part.measures:
                 value = part_results.get_values(points, name).get(seed)
                 if value is not None and not MEASURES[name].timed:
@@ -273,16 +301,22 @@ def _build_markdown(
     lines = [f"# {experiment.title}", ""]
     if summary.missing:
         lines += [f"**Incomplete: {summary.missing} of {summary.trials} trials are missing.**", ""]
+
     images = [(owner, f"![{title}]({file}.png)") for owner, title, file in pictures]
-    if answer := summary.verdicts[: len(experiment.answer)]:
+    answer = summary.verdicts[: len(experiment.answer)]
+    if answer:
         lines += [*(f"- {_DOUBTS[verdict.outcome]}{verdict.claim.claim}" for verdict in answer), ""]
-        lines += [images.pop(0)[1], ""] if images else []
+        if images:  # the first chart illustrates the answer, and is not repeated in its part
+            _, first_image = images.pop(0)
+            lines += [first_image, ""]
+
     lines += ["## The question", "", experiment.question, "", *_build_claims(summary.verdicts)]
     for part in all_results:
         lines += [f"## {part.part.title or part.part.name}", "", *_build_part(part), ""]
         for owner, image in images:
             if owner == part.part.name:
                 lines += [image, ""]
+
     if experiment.notes:
         lines += ["## What to keep in mind", "", *(f"- {note}" for note in experiment.notes), ""]
     lines += _build_failures(summary.failures)
@@ -293,45 +327,67 @@ def _build_markdown(
 def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
     if not verdicts:
         return []
+
     rows = []
     for verdict in verdicts:
         claim = verdict.claim
-        said = f"{claim.claim}" + (f" Published: {claim.published}." if claim.published else "")
-        here = verdict.explanation + (f". {claim.differs}" if claim.differs else "")
-        rows.append((said, claim.source, here, f"**{verdict.outcome}**"))
+        statement = f"{claim.claim} Published: {claim.published}." if claim.published else claim.claim
+        measurement = f"{verdict.explanation}. {claim.differs}" if claim.differs else verdict.explanation
+        rows.append((statement, claim.source, measurement, f"**{verdict.outcome}**"))
+
     legend = "In a tie, the confidence interval allows both answers."
     return ["## Claims and measurements", "", *build_table(("claim", "source", "here", ""), rows), "", legend, ""]
 
 
 def _build_part(part_results: PartResults) -> list[str]:
-    axes = [axis.name for axis in part_results.part.axes]
-    titles = [*axes, *(MEASURES[name].label for name in part_results.part.measures), "seeds"]
-    is_searched = any(point.worst_of for axis in part_results.part.axes for point in axis.points)
+    part = part_results.part
+    lines = _build_results_table(part_results)
+
+    if part.baseline:
+        lines += ["", f"The baseline is {', '.join(part.baseline.values())}, with the same seed."]
+    if "rounds_to_baseline" in part.measures:
+        lines.append("A run that never reaches it counts with its last round plus 1.")
+    if part.target is not None:
+        lines += ["", f"The target is a test accuracy of {part.target:g} %."]
+
+    if not part.fixed_time:
+        lines += _build_stopped_chains(part_results)
+    return lines + _build_deviations(part_results)
+
+
+def _build_results_table(part_results: PartResults) -> list[str]:
+    part = part_results.part
+    has_worst_of = any(point.worst_of for axis in part.axes for point in axis.points)
+    titles = [*(axis.name for axis in part.axes), *(MEASURES[name].label for name in part.measures), "seeds"]
+    if has_worst_of:
+        titles.append("worst attack tried")
+
     rows = []
     for points in _list_points(part_results):
-        results = part_results.get_seeds(points)
-        shown = [_show(part_results, points, name, len(results)) for name in part_results.part.measures]
-        worst = next((result.attack for result in results.values()), None) or "-"
-        cells = [*points, *shown, str(len(results))]
-        rows.append([*cells, worst] if is_searched else cells)
-    lines = build_table([*titles, "worst attack tried"] if is_searched else titles, rows)
-    if part_results.part.baseline:
-        named = ", ".join(part_results.part.baseline.values())
-        lines += ["", f"The baseline is {named}, with the same seed."]
-    if "rounds_to_baseline" in part_results.part.measures:
-        lines += ["A run that never reaches it counts with its last round plus 1."]
-    if part_results.part.target is not None:
-        lines += ["", f"The target is a test accuracy of {part_results.part.target:g} %."]
-    stopped = [
-        f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}"
-        for points in _list_points(part_results)
-        for seed, result in part_results.get_seeds(points).items()
-        if result.record["status"] != "finished"
-    ]
-    if stopped and not part_results.part.fixed_time:
-        more = [f"- and {len(stopped) - _MAX_FAILURES} more"] if len(stopped) > _MAX_FAILURES else []
-        lines += ["", "Chains that did not reach their last round:", "", *stopped[:_MAX_FAILURES], *more]
-    return lines + _build_deviations(part_results)
+        results = list(part_results.get_seeds(points).values())
+        estimates = [_show(part_results, points, name, len(results)) for name in part.measures]
+        cells = [*points, *estimates, str(len(results))]
+        if has_worst_of:
+            worst = results[0].attack if results else None
+            cells.append(worst or "-")
+        rows.append(cells)
+
+    return build_table(titles, rows)
+
+
+def _build_stopped_chains(part_results: PartResults) -> list[str]:
+    stopped = []
+    for points in _list_points(part_results):
+        for seed, result in part_results.get_seeds(points).items():
+            if result.record["status"] != "finished":
+                stopped.append(f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}")
+    if not stopped:
+        return []
+
+    lines = ["", "Chains that did not reach their last round:", "", *stopped[:_MAX_FAILURES]]
+    if len(stopped) > _MAX_FAILURES:
+        lines.append(f"- and {len(stopped) - _MAX_FAILURES} more")
+    return lines
 
 
 def _build_deviations(part_results: PartResults) -> list[str]:
@@ -344,16 +400,18 @@ def _build_deviations(part_results: PartResults) -> list[str]:
             lines.append(f"- {'/'.join(points)}, seed {seed}: {' '.join(sentences)}")
     if not lines:
         return []
+
     summary = f"<summary>What the settings do not show, in {show_count(len(lines), 'row')}</summary>"
     return ["", '<details markdown="1">', summary, "", *lines, "", "</details>"]
 
 
 def _show(part_results: PartResults, points: Points, measure: str, seeds: int) -> str:
     estimate = part_results.estimate(points, measure)
-    having = len(part_results.get_values(points, measure))
     if estimate is None:
         return "-"
-    return f"{estimate}" + (f" ({having} of {seeds})" if having < seeds else "")
+
+    measured = len(part_results.get_values(points, measure))
+    return f"{estimate} ({measured} of {seeds})" if measured < seeds else str(estimate)
 
 
 def _build_failures(failures: Sequence[Failure]) -> list[str]:

@@ -75,7 +75,8 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
     Returns:
         The problems, and a fingerprint to compare with other machines.
 
-    **Raises** UsageError if there is no such rule, or it fails.
+    Raises:
+        UsageError: If there is no such rule, or it fails.
 
     Examples:
         >>> from pathlib import Path
@@ -88,15 +89,18 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
         raise UsageError(f"There is no kind of rule {kind!r}; use one of {', '.join(_KINDS)}.")
     if rule.partition(":")[0] in _KINDS[kind].shipped:
         raise UsageError(f"The rule {rule} is shipped, and exact on every machine; give your own as module:object.")
+
     name = pin_rule(rule)
     first = _try_in_process(kind, name, {})
     is_same = {"repeated": first["again"] == first["digest"]}
+
     for condition, variables in _list_conditions().items():
         # If even equal processes differ, the other conditions would only repeat that.
         if is_same.get("new process", True):
             is_same[condition] = _try_in_process(kind, name, variables)["digest"] == first["digest"]
     if kind == "aggregator" and is_same["repeated"]:
         is_same["order of updates"] = _ignores_order(name)
+
     problems = {condition: _ADVICE[condition] for condition, holds in is_same.items() if not holds}
     return RuleCheck(name, first["digest"], tuple(is_same), problems)
 
@@ -117,9 +121,11 @@ def _list_conditions() -> dict[str, dict[str, str]]:
 
 
 def _try_in_process(kind: str, name: str, variables: Mapping[str, str]) -> dict[str, str]:
+    """Run the rule twice in a new process with these variables. Return the digests ``digest`` and ``again``."""
     environment = {**os.environ, "PYTHONHASHSEED": "1", **dict.fromkeys(_THREADS, "1"), **variables}
     command = [sys.executable, "-P", "-m", __name__, kind, name]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
     if done.returncode:
         lines = done.stderr.splitlines() or [f"The rule's process ended with the status {done.returncode}."]
         raise UsageError(lines[-1])
@@ -132,16 +138,21 @@ def _aggregate(name: str, count: int, size: int, state: bytes = b"", step: int =
     stream = hashlib.shake_128(b"updates").digest(4 * (count + 1) * size)
     numbers = np.frombuffer(stream, "<i4").reshape(count + 1, size).astype(np.float32) * np.float32(2.0**-36)
     weights = np.arange(count, 2 * count)
+    updates = [_build_update(bytes([index]) * 32, 4_999 * (count - index)) for index in range(count)]
+
     context = Context(
         round=2 if state else 1,
-        updates=[_build_update(bytes([index]) * 32, 4_999 * (count - index)) for index in range(count)][::step],
+        updates=updates[::step],
         seed=0,
         model=numbers[0],
         vectors=numbers[1:][::step] + numbers[0],
         weights=weights[::step] / weights.sum(),
     )
     result, state = aggregate_by_plugin(name, context, state, sys.maxsize)
-    return np.array([result[key] for key in sorted(result)]) if isinstance(result, dict) else result, state
+
+    if isinstance(result, dict):
+        return np.array([result[key] for key in sorted(result)]), state
+    return result, state
 
 
 def _build_update(key: bytes, score: int) -> Update:
@@ -161,8 +172,9 @@ def _build_update(key: bytes, score: int) -> Update:
 
 
 def _ignores_order(name: str) -> bool:
-    for shape in _SHAPES:
-        forward, backward = (_aggregate(name, *shape, step=step)[0] for step in (1, -1))
+    for count, size in _SHAPES:
+        forward, _ = _aggregate(name, count, size)
+        backward, _ = _aggregate(name, count, size, step=-1)
         if forward is None or backward is None:
             continue
         if forward.shape != backward.shape or np.abs(forward - backward).max() > _ROUNDING * np.abs(forward).max():
@@ -172,10 +184,12 @@ def _ignores_order(name: str) -> bool:
 
 def _try_aggregator(name: str) -> list[bytes]:
     rounds = []
-    for shape in _SHAPES:
-        rounds.append(_aggregate(name, *shape))
-        if state := rounds[-1][1]:
-            rounds.append(_aggregate(name, *shape, state))
+    for count, size in _SHAPES:
+        result, state = _aggregate(name, count, size)
+        rounds.append((result, state))
+        if state:  # a second round shows what the rule does with its state
+            rounds.append(_aggregate(name, count, size, state))
+
     if all(result is None for result, _ in rounds):
         raise UsageError(f"The rule returned None even for {_SHAPES[-1][0]} updates, so nothing could be checked.")
     return [state if result is None else result.astype("<f8").tobytes() + state for result, state in rounds]
@@ -195,7 +209,8 @@ def _try_policy(name: str) -> Iterator[bytes]:
     params = TrustParams(policy=name)
     state = TrustState()
     for keys, known in _draw_rounds():
-        state = state if keys[0] in state.entries else admit_genesis(params, keys)
+        if keys[0] not in state.entries:
+            state = admit_genesis(params, keys)
         state = credit(params, state, known["updates"], known["round"], trainers=known["trainers"])
         yield encode(state)
 
@@ -216,7 +231,9 @@ def _try_selection(name: str) -> Iterator[bytes]:
     for keys, known in _draw_rounds():
         selection = Selection(name, state, **known)
         yield from sorted(selection.select(SyncParams(participation_ppm=250_000), keys, known["round"]))
-        yield (state := selection.state)
+
+        state = selection.state
+        yield state
 
 
 class _Kind(NamedTuple):
@@ -234,7 +251,11 @@ _KINDS = {
 
 def _print_digests(kind: str, name: str) -> None:
     pin_rule(name)
-    digests = {key: hashlib.sha256(b"".join(_KINDS[kind].compute(name))).hexdigest() for key in ("digest", "again")}
+
+    digests = {}
+    for attempt in ("digest", "again"):
+        results = _KINDS[kind].compute(name)
+        digests[attempt] = hashlib.sha256(b"".join(results)).hexdigest()
     print(f"\n{json.dumps(digests)}")
 
 

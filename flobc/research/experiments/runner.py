@@ -36,9 +36,11 @@ from flobc.text.did_you_mean import suggest
 class RunOptions:
     """The options with which an experiment is run.
 
-    ``only``: a part of the names of the trials to run, or a pattern. ``workers``: how many trials run at a time, if
-    there is no executor. ``command``: the command line that the report names; by default, one for the copy of the
-    experiment beside the report.
+    Attributes:
+        overrides: Values that replace those of the experiment's file.
+        only: A part of the names of the trials to run, or a pattern. Default: all trials.
+        workers: How many trials run at a time, if there is no executor.
+        command: The command line that the report names. Default: one for the copy of the experiment beside the report.
     """
 
     overrides: Overrides = field(default_factory=Overrides)
@@ -73,8 +75,10 @@ def run_experiment(
     Returns:
         A summary with the number of ``trials``, and how many of them are ``missing``.
 
-    **Raises** UsageError if a simulation is invalid, ``directory`` contains other files, or a worker has another
-    FLoBC version. Without an executor, **raises** DataError if a data set is missing.
+    Raises:
+        UsageError: If a simulation is invalid, ``directory`` contains other files, or a worker has another FLoBC
+            version.
+        DataError: If a data set is missing, and there is no executor.
 
     Examples:
         >>> from pathlib import Path
@@ -87,22 +91,26 @@ def run_experiment(
     data_directory = options.overrides.data_directory
     if executor is None:
         data_directory = data_directory or get_data_directory()
+
     overrides = dataclasses.replace(options.overrides, data_directory=data_directory)
     trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
     chosen = deduplicate(choose_trials(trials, options.only))
     if executor is None:  # the data of an executor's workers need not be on this machine
         require_data_sets([trial for trial in chosen if not has_trial(directory, trial)])
+
     store = TrialStore(directory, experiment_file.text)
     with lock_directory(directory):
         missing = [trial for trial in chosen if store.load(trial) is None]
         observer.on_start(len(chosen), len(missing))
+
         if executor is None:
-            ending = run_locally(missing, options.workers, data_directory)
+            ended_trials = run_locally(missing, options.workers, data_directory)
         else:
-            ending = run_on_executor(missing, executor, data_directory)
-        with closing(ending):
-            for ended in ending:
+            ended_trials = run_on_executor(missing, executor, data_directory)
+        with closing(ended_trials):
+            for ended in ended_trials:
                 _record(ended, store, observer)
+
         store.write_failures()
         return report(experiment_file, options, trials, store)
 
@@ -117,13 +125,17 @@ def _record(ended: EndedTrial, store: TrialStore, observer: TrialObserver) -> No
 
 
 def require_data_sets(trials: Sequence[Trial]) -> None:
-    """Check that all data sets exist, before anything is computed or written. **Raises** DataError."""
+    """Check that all data sets exist, before anything is computed or written.
+
+    Raises:
+        DataError: If a trial needs a data set that is not on this machine.
+    """
     for folder in sorted({trial.data_set for trial in trials if trial.data_set is not None}):
         if not folder.is_dir():
+            example = next(trial.name for trial in trials if trial.data_set == folder)
             raise DataError(
-                f"The data set {folder.name} is not in {folder.parent}. Trials such as "
-                f"{next(trial.name for trial in trials if trial.data_set == folder)} need it; run: flobc data fetch "
-                f"{folder.name} --data-dir {folder.parent} (or select other trials with --only)."
+                f"The data set {folder.name} is not in {folder.parent}. Trials such as {example} need it; run: "
+                f"flobc data fetch {folder.name} --data-dir {folder.parent} (or select other trials with --only)."
             )
 
 
@@ -131,35 +143,48 @@ def report(
     experiment_file: ExperimentFile, options: RunOptions, trials: Sequence[Trial], store: TrialStore
 ) -> ExperimentSummary:
     """Write the report about every trial that has a result."""
-    by_attack: dict[tuple[str, Points], dict[str | None, dict[int, TrialResult]]] = {}
-    seconds: dict[str, float] = {}
-    for trial in trials:
-        result = store.load(trial)
-        points = tuple(point for _, point in trial.points)
-        by_seed = by_attack.setdefault((trial.part, points), {}).setdefault(trial.attack, {})
-        if result is not None:
-            by_seed[trial.seed] = dataclasses.replace(result, position=trial.position)
-            seconds[trial.digest] = result.seconds or 0.0
-    results = {
-        (part, points, seed): result
-        for (part, points), attacks in by_attack.items()
-        for seed, result in choose_worst(attacks).items()
-    }
-    all_results = group_by_part(experiment_file.experiment, results)
+    experiment = experiment_file.experiment
+    results, seconds_by_digest = _load_results(trials, store)
+    all_results = group_by_part(experiment, results)
+
     parts = {part.part.name: part for part in all_results}
-    claims = (*experiment_file.experiment.answer, *experiment_file.experiment.paper)
+    verdicts = [check_claim(claim, parts[claim.part]) for claim in experiment.answer + experiment.paper]
+
+    distinct_trials = len(deduplicate(trials))
     summary = ExperimentSummary(
-        verdicts=[check_claim(claim, parts[claim.part]) for claim in claims],
+        verdicts=verdicts,
         command=options.command or build_command(SOURCE, options.overrides, options.only),
         seeds=describe_seeds(experiment_file, options.overrides),
-        machines=store.describe_machines(seconds),
-        trials=len(deduplicate(trials)),
-        missing=len(deduplicate(trials)) - len(seconds),
+        machines=store.describe_machines(seconds_by_digest),
+        trials=distinct_trials,
+        missing=distinct_trials - len(seconds_by_digest),
         failures=[failure for _, failure in sorted(store.failures.items())],
-        seconds=sum(seconds.values()),
+        seconds=sum(seconds_by_digest.values()),
     )
-    write_report(store.directory, experiment_file.name, experiment_file.experiment, all_results, summary)
+    write_report(store.directory, experiment_file.name, experiment, all_results, summary)
     return summary
+
+
+def _load_results(
+    trials: Sequence[Trial], store: TrialStore
+) -> tuple[dict[tuple[str, Points, int], TrialResult], dict[str, float]]:
+    """Return the results to report, by part, points and seed, and the seconds of each finished trial, by digest."""
+    by_attack: dict[tuple[str, Points], dict[str | None, dict[int, TrialResult]]] = {}
+    seconds_by_digest = {}
+    for trial in trials:
+        # An attack without results gets an entry too, so that ``choose_worst`` sees that it is missing.
+        points = tuple(point for _, point in trial.points)
+        by_seed = by_attack.setdefault((trial.part, points), {}).setdefault(trial.attack, {})
+        result = store.load(trial)
+        if result is not None:
+            by_seed[trial.seed] = dataclasses.replace(result, position=trial.position)
+            seconds_by_digest[trial.digest] = result.seconds or 0.0
+
+    results = {}
+    for (part, points), attacks in by_attack.items():
+        for seed, worst in choose_worst(attacks).items():
+            results[part, points, seed] = worst
+    return results, seconds_by_digest
 
 
 def deduplicate(trials: Sequence[Trial]) -> list[Trial]:
@@ -167,16 +192,19 @@ def deduplicate(trials: Sequence[Trial]) -> list[Trial]:
 
     Two trials with the same digest are duplicates, even if their names differ.
     """
-    return list({trial.digest: trial for trial in reversed(trials)}.values())[::-1]
+    first_by_digest = {trial.digest: trial for trial in reversed(trials)}
+    return list(reversed(first_by_digest.values()))
 
 
 def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
     """Return the trials whose name contains or matches the pattern ``only``.
 
-    **Raises** UsageError if there are none.
+    Raises:
+        UsageError: If there are none.
     """
     if only is None:
         return list(trials)
+
     pattern = only if any(sign in only for sign in "*?[") else f"*{only}*"
     chosen = [trial for trial in trials if fnmatch.fnmatchcase(trial.name, pattern)]
     if not chosen:
@@ -187,12 +215,13 @@ def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
 
 def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str:
     """Return a description of the seeds."""
-    first = experiment_file.experiment.first_seed
-    counts = {
-        part.name: count_seeds(experiment_file.experiment, part, overrides) for part in experiment_file.experiment.parts
-    }
-    if len(set(counts.values())) == 1:
-        return f"seeds {first} to {first + next(iter(counts.values())) - 1}"
+    experiment = experiment_file.experiment
+    first = experiment.first_seed
+    counts = {part.name: count_seeds(experiment, part, overrides) for part in experiment.parts}
+
+    distinct = set(counts.values())
+    if len(distinct) == 1:
+        return f"seeds {first} to {first + distinct.pop() - 1}"
     return f"seeds from {first} on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
 
 
@@ -202,4 +231,6 @@ def build_command(name: str, overrides: Overrides, only: str | None) -> str:
     for option_name, value in (("--seeds", overrides.seeds), ("--rounds", overrides.rounds), ("--only", only)):
         if value is not None:
             words += [option_name, str(value)]
-    return shlex.join([*words, *(["--quick"] if overrides.quick else [])])
+    if overrides.quick:
+        words.append("--quick")
+    return shlex.join(words)

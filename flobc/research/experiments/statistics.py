@@ -9,7 +9,7 @@ from typing import Literal
 
 from flobc.report.confidence_intervals import PERCENT, Estimate, estimate_mean, get_interval, show_digits
 from flobc.research.experiments.definition import Claim, Experiment, Part
-from flobc.research.experiments.measures import BASELINE_MEASURES, MEASURES, TrialResult
+from flobc.research.experiments.measures import BASELINE_MEASURES, MEASURES, RoundTest, TrialResult
 
 Points = tuple[str, ...]
 """One point of each axis, in the order of the axes."""
@@ -37,6 +37,7 @@ class PartResults:
         if measure in BASELINE_MEASURES:
             own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
             targets = self.get_values(self.select_points(own | self.part.baseline), BASELINE_MEASURES[measure])
+
         values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
 
@@ -64,17 +65,20 @@ def choose_worst(attacks: Mapping[str | None, Mapping[int, TrialResult]]) -> dic
 
 def _measure_harm(result: TrialResult) -> float:
     success = MEASURES["backdoor_success"].compute(result, None)
-    return -(MEASURES["settled_accuracy"].compute(result, None) or 0.0) if success is None else success
+    if success is not None:
+        return success
+
+    accuracy = MEASURES["settled_accuracy"].compute(result, None) or 0.0
+    return -accuracy
 
 
 def group_by_part(experiment: Experiment, results: Mapping[tuple[str, Points, int], TrialResult]) -> list[PartResults]:
     """Return each part of an experiment with the results of its trials."""
-    return [
-        PartResults(
-            part, {(points, seed): result for (name, points, seed), result in results.items() if name == part.name}
-        )
-        for part in experiment.parts
-    ]
+    all_results = []
+    for part in experiment.parts:
+        own = {(points, seed): result for (name, points, seed), result in results.items() if name == part.name}
+        all_results.append(PartResults(part, own))
+    return all_results
 
 
 @dataclass(frozen=True)
@@ -87,12 +91,13 @@ class Curve:
 
 def build_round_curve(results: Sequence[TrialResult]) -> Curve:
     """Return the test accuracy in percent by round. Rounds that some seeds did not reach are left out."""
-    tests = [{height: accuracy for height, _, accuracy in result.list_tests()} for result in results]
-    heights = sorted(set.intersection(*(set(curve) for curve in tests))) if tests else []
-    return Curve(
-        tuple(map(float, heights)),
-        tuple(estimate_mean([curve[height] for curve in tests], PERCENT) for height in heights),
-    )
+    if not results:
+        return Curve((), ())
+
+    curves = [{test.height: test.accuracy for test in result.list_tests()} for result in results]
+    heights = sorted(set.intersection(*(set(curve) for curve in curves)))
+    estimates = [estimate_mean([curve[height] for curve in curves], PERCENT) for height in heights]
+    return Curve(tuple(map(float, heights)), tuple(estimates))
 
 
 def build_bytes_curve(results: Sequence[TrialResult]) -> Curve:
@@ -106,24 +111,27 @@ def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> C
 
     The mean at a time covers the newest model of each seed.
     """
-    tests = [[(at_ms / 1000, accuracy) for _, at_ms, accuracy in result.list_tests()] for result in results]
-    if not tests or not all(tests):
+    tests_by_seed = [result.list_tests() for result in results]
+    if not tests_by_seed or not all(tests_by_seed):
         return Curve((), ())
-    start = max(curve[0][0] for curve in tests)
-    stop = min(curve[-1][0] for curve in tests)
-    stop = min(stop, until_s) if until_s is not None else stop
+
+    # The curve covers the time in which every seed has a model and still runs.
+    start = max(tests[0].virtual_ms for tests in tests_by_seed) / 1000
+    stop = min(tests[-1].virtual_ms for tests in tests_by_seed) / 1000
+    if until_s is not None:
+        stop = min(stop, until_s)
     if stop < start:
         return Curve((), ())
+
     xs = [start + (stop - start) * step / _STEPS for step in range(_STEPS + 1)] if stop > start else [start]
-    times = [[at_s for at_s, _ in curve] for curve in tests]
-    estimates = tuple(
-        estimate_mean(
-            [curve[bisect.bisect_right(at, x) - 1][1] for curve, at in zip(tests, times, strict=True)],
-            PERCENT,
-        )
-        for x in xs
-    )
-    return Curve(tuple(xs), estimates)
+    estimates = [estimate_mean([_find_accuracy(tests, x) for tests in tests_by_seed], PERCENT) for x in xs]
+    return Curve(tuple(xs), tuple(estimates))
+
+
+def _find_accuracy(tests: Sequence[RoundTest], at_s: float) -> float:
+    """Return the accuracy of the newest model at a virtual time."""
+    newest = bisect.bisect_right(tests, at_s, key=lambda test: test.virtual_ms / 1000) - 1
+    return tests[newest].accuracy
 
 
 def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
@@ -131,14 +139,14 @@ def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
     tables = [result.record["trust"] for result in results]
     if not tables or not all(tables):
         return []
+
     trainers = min(len(table) for table in tables)
     curves = []
     for trainer in range(trainers):
         rounds = min(len(table[trainer]) for table in tables)
-        values = [[100 * table[trainer][index] for table in tables] for index in range(rounds)]
-        curves.append(
-            Curve(tuple(float(n + 1) for n in range(rounds)), tuple(estimate_mean(each, PERCENT) for each in values))
-        )
+        heights = tuple(float(index + 1) for index in range(rounds))
+        shares_by_round = [[100 * table[trainer][index] for table in tables] for index in range(rounds)]
+        curves.append(Curve(heights, tuple(estimate_mean(shares, PERCENT) for shares in shares_by_round)))
     return curves
 
 
@@ -169,15 +177,19 @@ def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
     wanted = claim.highest if claim.highest is not None else claim.lowest
     if not known or (wanted is not None and wanted not in known):
         return Verdict(claim, "open", "not measured yet")
+
     if wanted is None:
         outcomes, explanation = _check_bound(claim, known)
     else:
         outcomes, explanation = _check_best(claim, part_results, wanted, known)
+
     if "open" in outcomes:
         explanation += "; one seed gives no interval"
-    if missing := len(estimates) - len(known):
+    missing = len(estimates) - len(known)
+    if missing:
         outcomes.append("open")
         explanation += f"; {missing} of {len(estimates)} points have no value"
+
     return Verdict(claim, min(outcomes, key=_PRECEDENCE.index, default="open"), explanation)
 
 
@@ -192,15 +204,22 @@ def _judge(estimate: Estimate | None, holds: Callable[[float], bool]) -> Outcome
 
 
 def _check_bound(claim: Claim, known: dict[str, Estimate]) -> tuple[list[Outcome], str]:
+    """Compare each point with the claim's ``at_most`` or ``at_least``."""
     is_upper = claim.at_most is not None
-    bound = claim.at_most if claim.at_most is not None else claim.at_least or 0.0
-    outcomes = {
-        name: _judge(estimate, lambda value: value <= bound if is_upper else value >= bound)
-        for name, estimate in known.items()
-    }
-    worst = (max if is_upper else min)(known, key=lambda name: known[name].mean)
-    explanation = f"{known[worst]}{_get_unit(claim)}{f' at {worst}, the worst of {len(known)}' if worst else ''}; "
-    explanation += f"claimed at {'most' if is_upper else 'least'} {bound:g}"
+    bound = (claim.at_most if is_upper else claim.at_least) or 0.0
+
+    def is_within_bound(value: float) -> bool:
+        return value <= bound if is_upper else value >= bound
+
+    outcomes = {name: _judge(estimate, is_within_bound) for name, estimate in known.items()}
+
+    choose = max if is_upper else min
+    worst = choose(known, key=lambda name: known[name].mean)
+    explanation = f"{known[worst]}{_get_unit(claim)}"
+    if worst:  # a claim without the key ``over`` has one point, which has no name
+        explanation += f" at {worst}, the worst of {len(known)}"
+    explanation += f"; claimed at {'most' if is_upper else 'least'} {bound:g}"
+
     for outcome in ("not met", "tie"):
         names = [name for name in known if outcomes[name] == outcome]
         if set(names) - {worst}:
@@ -217,14 +236,18 @@ def _check_best(
         name: part_results.get_values(part_results.select_points({**claim.of, str(claim.over): name}), claim.measure)
         for name in known
     }
+
     outcomes: dict[str, Outcome] = {}
-    for name in (name for name in known if name != wanted):
+    for name in known:
+        if name == wanted:
+            continue
         gap = _subtract(values[wanted], values[name])
         outcomes[name] = "tie" if gap == Estimate(0, 0, 0) else _judge(gap, lambda value: sign * value > 0)
-    unit = _get_unit(claim)
-    explanation = f"{wanted} has {known[wanted]}{unit}"
+
+    explanation = f"{wanted} has {known[wanted]}{_get_unit(claim)}"
     for outcome, verb in (("not met", "is behind"), ("tie", "ties with"), ("met", "is ahead of")):
-        if names := [f"{name} ({show_digits(known[name].mean)})" for name in outcomes if outcomes[name] == outcome]:
+        names = [f"{name} ({show_digits(known[name].mean)})" for name in outcomes if outcomes[name] == outcome]
+        if names:
             explanation += f"; it {verb} {', '.join(names)}"
     return list(outcomes.values()), explanation
 
@@ -245,7 +268,9 @@ def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | 
     values = part_results.get_values(part_results.select_points({**claim.of, **over}), claim.measure)
     if claim.less is None:
         return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
-    return _subtract(values, part_results.get_values(part_results.select_points({**over, **claim.less}), claim.measure))
+
+    others = part_results.get_values(part_results.select_points({**over, **claim.less}), claim.measure)
+    return _subtract(values, others)
 
 
 def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:

@@ -65,8 +65,10 @@ def run_locally(
                 trial = waiting.pop()
                 pool = ProcessPool(1, preload=[__name__])  # load torch once instead of in each worker
                 running[pool.submit(_compute, trial, data_directory)] = (trial, pool)
+
             for future in wait(running, return_when=FIRST_COMPLETED).done:
-                yield _collect(future, *running.pop(future))
+                trial, pool = running.pop(future)
+                yield _collect(future, trial, pool)
     finally:
         for _, pool in running.values():
             pool.kill()
@@ -77,12 +79,14 @@ def run_on_executor(
 ) -> Generator[EndedTrial, None, None]:
     """Submit all trials, and yield each when it ends. Closing the generator cancels those that have not started.
 
-    **Raises** UsageError if a worker has another FLoBC version.
+    Raises:
+        UsageError: If a worker has another FLoBC version.
     """
     futures: dict[Future[EndedTrial], Trial] = {}
     try:
         for trial in trials:
             futures[executor.submit(run_in_worker, __version__, trial, data_directory)] = trial
+
         for future in as_completed(futures):
             # Forget the future, so that the records of a large sweep do not pile up in memory.
             yield _receive(future, futures.pop(future))
@@ -92,13 +96,18 @@ def run_on_executor(
 
 
 def run_in_worker(version: str, trial: Trial, data_directory: Path | None) -> EndedTrial:
-    """Run one trial in a child process of an executor's worker. **Raises** UsageError if the versions differ."""
+    """Run one trial in a child process of an executor's worker.
+
+    Raises:
+        UsageError: If this worker's FLoBC version is not the caller's ``version``.
+    """
     if version != __version__:  # results are stored under the caller's version
         raise UsageError(
             f"The worker on {socket.gethostname()} has FLoBC {__version__}, but the experiment runs with {version}; "
             "install the same there."
         )
-    (ended,) = run_locally([trial], 1, data_directory)
+
+    (ended,) = run_locally([trial], workers=1, data_directory=data_directory)
     return ended
 
 
@@ -125,6 +134,7 @@ def _compute(trial: Trial, data_directory: Path | None) -> EndedTrial:
     limit_threads()
     keep_freed_memory()
     host = socket.gethostname()
+
     started_s = time.process_time()
     try:
         with reduced_garbage_collection():
@@ -134,9 +144,9 @@ def _compute(trial: Trial, data_directory: Path | None) -> EndedTrial:
     except Exception:  # report a bug with its location, and continue with the other trials
         return FailedTrial(trial, traceback.format_exc(limit=-3), host)
     seconds = round(time.process_time() - started_s, 3)
-    return FinishedTrial(
-        trial, record, ResourceUsage(trial.digest, seconds, get_max_memory(), describe_machine(), host)
-    )
+
+    usage = ResourceUsage(trial.digest, seconds, get_max_memory(), describe_machine(), host)
+    return FinishedTrial(trial, record, usage)
 
 
 # Load the compiled numerics now, so that every worker inherits them when it is forked.

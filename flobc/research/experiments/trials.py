@@ -44,9 +44,18 @@ _MACHINE = ("data_directory", "workers", "device")
 class Trial:
     """One simulation of a part of an experiment.
 
-    ``points``: the name of each axis with the name of the trial's point on this axis. ``text`` is the whole scenario as
-    YAML. ``leakage`` and ``position`` are those of the points. Trials that differ only in the position are one trial,
-    because an attack is measured from all positions at once.
+    Attributes:
+        part: The name of the part.
+        points: The name of each axis, with the name of the trial's point on it.
+        seed: The seed of the run.
+        text: The whole scenario, as YAML.
+        centralised: The points' ``centralised``, if one has it.
+        leakage: The points' privacy attack, if one has it.
+        position: The party that makes this attack. Trials that differ only in it have the same digest, because an
+            attack is measured from all positions at once.
+        digest: Identifies everything that the result depends on, and names the result's file.
+        data_set: The directory of the public data set that the task reads; None if the task has its own data.
+        attack: The attack that this trial tries, if its point has ``worst_of``.
     """
 
     part: str
@@ -58,23 +67,26 @@ class Trial:
     position: str | None
     digest: str
     data_set: Path | None = None
-    """Directory of the public data set that the task reads; None if the task has its own data."""
     attack: str | None = None
-    """The attack that this trial tries, if its point has ``worst_of``."""
 
     @property
     def name(self) -> str:
         """The name that users see, such as ``sync/bsp/seed-1``."""
-        attack = () if self.attack is None else (self.attack,)
-        return "/".join((self.part, *(point for _, point in self.points), *attack, f"seed-{self.seed}"))
+        words = [self.part, *(point for _, point in self.points)]
+        if self.attack is not None:
+            words.append(self.attack)
+        return "/".join([*words, f"seed-{self.seed}"])
 
 
 @dataclass(frozen=True)
 class Overrides:
     """Values that replace those of an experiment's file.
 
-    ``seeds``: number of seeds instead of the experiment's own. ``quick``: few rounds. ``rounds``: number of rounds
-    instead of each simulation's own.
+    Attributes:
+        seeds: The number of seeds of every part.
+        quick: Whether to run few rounds and, by default, one seed.
+        data_directory: Where the data sets are.
+        rounds: The number of rounds of every simulation.
     """
 
     seeds: int | None = None
@@ -86,7 +98,8 @@ class Overrides:
 def list_trials(name: str, experiment: Experiment, overrides: Overrides) -> list[Trial]:
     """Return every trial of every part.
 
-    **Raises** UsageError that names file, line and key of an invalid simulation.
+    Raises:
+        UsageError: If a simulation is invalid. The message names the file ``name``, the line and the key.
     """
     return [trial for part in experiment.parts for trial in _iterate_trials(name, experiment, part, overrides)]
 
@@ -99,18 +112,22 @@ def list_combinations(part: Part) -> list[tuple[Point, ...]]:
     points = [axis.points for axis in part.axes]
     if part.vary == "grid":
         return list(itertools.product(*points))
+
     first = tuple(axis_points[0] for axis_points in points)
-    others = [
-        (*first[:index], point, *first[index + 1 :])
-        for index, axis_points in enumerate(points)
-        for point in axis_points[1:]
-    ]
-    return [first, *others]
+    combinations = [first]
+    for index, axis_points in enumerate(points):
+        for point in axis_points[1:]:
+            combinations.append((*first[:index], point, *first[index + 1 :]))
+    return combinations
 
 
 def count_seeds(experiment: Experiment, part: Part, overrides: Overrides) -> int:
     """Return the number of seeds per point."""
-    return overrides.seeds or (1 if overrides.quick else part.seeds or experiment.seeds)
+    if overrides.seeds:
+        return overrides.seeds
+    if overrides.quick:
+        return 1
+    return part.seeds or experiment.seeds
 
 
 def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None]]:
@@ -129,33 +146,54 @@ def _refuse_seed(name: str, scenario: Node) -> None:
 
 
 def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Overrides) -> Iterator[Trial]:
-    names = [axis.name for axis in part.axes]
+    seeds = range(experiment.first_seed, experiment.first_seed + count_seeds(experiment, part, overrides))
+
     for points, attack in _iterate_attacks(part):
-        pieces = [experiment.simulation, part.simulation, *(point.simulation for point in points)]
-        if attack is not None:
-            pieces.append(build_node({"attacks": {"trainers": [attack]}}))
-        if overrides.quick:
-            pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
-        if overrides.rounds is not None:
-            pieces.append(build_node({"run": {"rounds": overrides.rounds}}))
-        merged = functools.reduce(merge, filter(None, pieces), build_node({}))
-        _refuse_seed(name, merged)
-        for seed in range(experiment.first_seed, experiment.first_seed + count_seeds(experiment, part, overrides)):
-            node = merge(merged, build_node({"run": {"seed": seed}}))
-            centralised, leakage, position = (
-                next((value for point in points if (value := getattr(point, name)) is not None), None)
-                for name in ("centralised", "leakage", "position")
-            )
-            named = tuple(zip(names, (point.name for point in points), strict=True))
+        scenario = _merge_scenario(experiment, part, points, attack, overrides)
+        _refuse_seed(name, scenario)
+        centralised = _find_first(point.centralised for point in points)
+        leakage = _find_first(point.leakage for point in points)
+
+        for seed in seeds:
+            node = merge(scenario, build_node({"run": {"seed": seed}}))
             simulation = check_simulation(SourceFile(name), node, data_directory=overrides.data_directory)
             if centralised and simulation.settings.params.privacy.noise:
                 raise UsageError(
                     f"{name}: the point {'/'.join(point.name for point in points)} is centralised, so it would train "
                     "without differential privacy; give dp_epsilon only to the other points, or use trainers: 1."
                 )
-            digest = compute_digest(simulation, centralised, leakage)
-            kinds = centralised, leakage, position
-            yield Trial(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(simulation), attack)
+
+            yield Trial(
+                part=part.name,
+                points=tuple((axis.name, point.name) for axis, point in zip(part.axes, points, strict=True)),
+                seed=seed,
+                text=write_node(node),
+                centralised=centralised,
+                leakage=leakage,
+                position=_find_first(point.position for point in points),
+                digest=compute_digest(simulation, centralised, leakage),
+                data_set=find_data_set(simulation),
+                attack=attack,
+            )
+
+
+def _merge_scenario(
+    experiment: Experiment, part: Part, points: tuple[Point, ...], attack: str | None, overrides: Overrides
+) -> Node:
+    """Return a trial's scenario without its seed. Each piece replaces values of the pieces before it."""
+    pieces = [experiment.simulation, part.simulation, *(point.simulation for point in points)]
+    if attack is not None:
+        pieces.append(build_node({"attacks": {"trainers": [attack]}}))
+    if overrides.quick:
+        pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
+    if overrides.rounds is not None:
+        pieces.append(build_node({"run": {"rounds": overrides.rounds}}))
+
+    return functools.reduce(merge, filter(None, pieces), build_node({}))
+
+
+def _find_first(values: Iterable[str | None]) -> str | None:
+    return next((value for value in values if value is not None), None)
 
 
 def find_data_set(simulation: SimulationSpec) -> Path | None:
@@ -172,6 +210,7 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
     settings = settings_to_json(simulation.settings)
     for name in (*_MACHINE, "preset"):
         del settings[name]
+
     scenario = simulation.scenario
     parts = (scenario.network, scenario.speeds, scenario.churn, scenario.partitions, scenario.clocks, scenario.attacks)
     # The params already contain the digests of rules.
@@ -180,7 +219,8 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         *(compute_attack_digest(text, ATTACKS) for text in scenario.attacks.trainers),
         *(compute_attack_digest(text, VALIDATOR_ATTACKS) for text in scenario.attacks.validators),
     ]
-    data = {
+
+    data: dict[str, Any] = {
         "format": FORMAT,
         "version": __version__,
         "settings": settings,
@@ -188,10 +228,14 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         "run": [scenario.run.invited, scenario.run.time_limit],
         "simulation": [repr(part) for part in parts],
         "centralised": centralised,
-        **({} if leakage is None else {"leakage": leakage}),  # results of trials without it stay valid
-        **({"code": [digest.hex() for digest in code]} if any(code) else {}),
     }
-    return hashlib.sha256(json.dumps(data, sort_keys=True, default=bytes.hex).encode()).hexdigest()[:32]
+    if leakage is not None:  # results of trials without it stay valid
+        data["leakage"] = leakage
+    if any(code):
+        data["code"] = [digest.hex() for digest in code]
+
+    text = json.dumps(data, sort_keys=True, default=bytes.hex)
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
 SOURCE = "experiment.yaml"
@@ -231,16 +275,26 @@ def has_trial(directory: Path, trial: Trial) -> bool:
 
 
 class TrialStore:
-    """The files of one experiment. **Raises** UsageError if the directory contains other files."""
+    """The files of one experiment.
+
+    Args:
+        directory: Where they are stored. It is created if needed.
+        text: The experiment's file, of which the directory gets a copy.
+
+    Raises:
+        UsageError: If the directory contains other files.
+    """
 
     def __init__(self, directory: Path, text: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         if not (directory / SOURCE).is_file() and any(directory.iterdir()):
             raise UsageError(f"{directory} is not empty and holds no experiment; choose another --out.")
-        self.directory = directory
+
         write_atomically(directory / SOURCE, [text.encode()])
         (directory / TRIALS).mkdir(exist_ok=True)
         remove_unfinished(directory / TRIALS)
+
+        self.directory = directory
         self._runs = {run.trial: run for run in load_json_lines(directory / RUNS, lambda data: ResourceUsage(**data))}
         self.failures: dict[str, Failure] = {}
 
@@ -251,7 +305,9 @@ class TrialStore:
             usage = self._runs.get(digest)
             if usage is not None:
                 hosts.setdefault(usage.machine, []).append(usage.host)
-        if len({(machine, host) for machine, names in hosts.items() for host in names}) == 1:
+
+        distinct = {(machine, host) for machine, names in hosts.items() for host in names}
+        if len(distinct) == 1:
             return list(hosts)
         return [
             f"{machine} ({show_count(len(names), 'trial')} on {show_count(len(set(names)), 'host')})"
@@ -259,13 +315,19 @@ class TrialStore:
         ]
 
     def load(self, trial: Trial) -> TrialResult | None:
-        """Return a trial's result, or None if the trial was not run. **Raises** DataError if its file is damaged."""
+        """Return a trial's result, or None if the trial was not run.
+
+        Raises:
+            DataError: If its file is damaged.
+        """
 
         def read(record: Record) -> TrialResult:
             if record["trial"] != trial.digest:
                 raise ValueError(f"it belongs to the trial {record['trial']}")
             run = self._runs.get(trial.digest)
-            return TrialResult(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
+            if run is None:
+                return TrialResult(record)
+            return TrialResult(record, run.seconds, run.memory_bytes)
 
         return load_json(self._get_path(trial.digest), read, "delete it and repeat the command")
 
@@ -278,6 +340,7 @@ class TrialStore:
         write_lines(self.directory / RUNS, [asdict(each) for _, each in sorted(self._runs.items())])
         if self.failures.pop(trial.digest, None) is not None:
             self.write_failures()
+
         write_atomically(self._get_path(trial.digest), [encode_record(trial, record)])
 
     def save_failure(self, trial: Trial, reason: str, host: str | None) -> None:

@@ -35,13 +35,16 @@ class Metric:
 
     def list_values(self, outcome: Outcome) -> list[float]:
         """Return the value of each tested model; accuracy in percent. NaN counts as the worst possible value."""
-        values = [test.get(self.name, math.nan) * (100 if self.name == "accuracy" else 1) for test in outcome.tests]
-        return [-self.sign * math.inf if math.isnan(value) else value for value in values]
+        factor = 100 if self.name == "accuracy" else 1
+        worst = -self.sign * math.inf
+        values = [test.get(self.name, math.nan) * factor for test in outcome.tests]
+        return [worst if math.isnan(value) else value for value in values]
 
     def measure(self, outcome: Outcome, rounds: int = LAST_ROUNDS) -> float:
         """Return the mean over the last models. The untrained model counts only if there is no other."""
         values = self.list_values(outcome)
-        return fmean((values[1:] or values)[-rounds:])
+        trained = values[1:] or values
+        return fmean(trained[-rounds:])
 
     def compute_damage(self, attacked: Outcome, baseline: Outcome, rounds: int = LAST_ROUNDS) -> float:
         """Return by how much an attacked run is worse than its baseline."""
@@ -56,8 +59,14 @@ def choose_metric(baseline: Outcome) -> Metric:
     first = baseline.tests[0]
     last = baseline.tests[-1]
     name = next((name for name in last if name != "loss" and math.isfinite(last[name])), "loss")
-    follows_loss = (last[name] - first.get(name, math.nan)) * (last["loss"] - first["loss"]) > 0
-    return Metric(name, -1 if name == "loss" or (follows_loss and name != "accuracy") else 1)
+    if name == "loss":
+        return Metric(name, sign=-1)
+    if name == "accuracy":
+        return Metric(name, sign=1)
+
+    metric_change = last[name] - first.get(name, math.nan)
+    loss_change = last["loss"] - first["loss"]
+    return Metric(name, sign=-1 if metric_change * loss_change > 0 else 1)
 
 
 @dataclass(frozen=True)
@@ -125,12 +134,20 @@ def show_damage(value: float) -> str:
 
 
 def write_report(directory: Path, chain: str, trials: Sequence[Comparison], findings: Sequence[Finding]) -> None:
-    """Write the report, its tables and its plots. ``chain`` is a sentence about the chain; the worst finding is first.
+    """Write the report, its tables and its plots.
 
-    **Raises** OSError.
+    Args:
+        directory: The search's directory.
+        chain: A sentence that describes the attacked chain.
+        trials: All trials of the search.
+        findings: The trials that were repeated with other seeds, the worst first.
+
+    Raises:
+        OSError: If a file cannot be written.
     """
     _draw_trials(directory, trials)
     _draw_curves(directory, findings[0])
+
     repeated = [each for finding in findings for each in finding.repeated]
     lines = [*_describe_worst(chain, findings[0]), *_describe_search(trials, findings)]
     texts = {
@@ -144,8 +161,13 @@ def write_report(directory: Path, chain: str, trials: Sequence[Comparison], find
 def _describe_worst(chain: str, finding: Finding) -> list[str]:
     worst = finding.worst
     run = worst.run
+    validators = f"`{run.validator_attack}`" if run.validator_attack else "honest"
+    remarks = [worst.attacked.stopped, *worst.attacked.notices, *worst.attacked.deviations]
+
     seeds = show_count(len(finding.repeated), "seed")
+    named = sum(bool(each.attacked.named) for each in finding.repeated)
     false_alarms = sum(bool(each.baseline.notices) for each in finding.repeated)
+
     return [
         "# The worst attack that the search found\n",
         f"{chain} Each number is what is lost against the same run with absent attackers and honest validators, in "
@@ -153,16 +175,12 @@ def _describe_worst(chain: str, finding: Finding) -> list[str]:
         f"**The worst attack costs {show_damage(finding.damage)}**, as a mean of {seeds} that the search did not use. "
         f"In the search it cost {show_damage(finding.found.damage)}. Attacks that were not tried may cost more.\n",
         f"- Trainers: `{run.attack}`",
-        f"- Validators: {f'`{run.validator_attack}`' if run.validator_attack else 'honest'}",
+        f"- Validators: {validators}",
         f"- Runs with a notice: {finding.noticed} of {len(finding.repeated)}",
-        f"- Runs in which a notice names an attacker: {sum(bool(each.attacked.named) for each in finding.repeated)}",
+        f"- Runs in which a notice names an attacker: {named}",
         f"- Baselines with a notice: {false_alarms}\n",
         f"`flobc run --scenario {WORST}` repeats its worst run, which has the seed {run.seed}.\n",
-        *(
-            f"> {sentence}\n"
-            for sentence in (worst.attacked.stopped, *worst.attacked.notices, *worst.attacked.deviations)
-            if sentence
-        ),
+        *(f"> {sentence}\n" for sentence in remarks if sentence),
         "![The worst attack and the baseline](curves.png)\n",
     ]
 
@@ -181,6 +199,7 @@ def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) 
         )
         for finding in findings
     ]
+
     stopped = sum(bool(each.attacked.stopped) for each in trials)
     return [
         "## The worst trials, repeated with other seeds\n",
@@ -194,31 +213,25 @@ def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) 
 
 
 def _draw_trials(directory: Path, trials: Sequence[Comparison]) -> None:
-    groups = {name: [each for each in trials if each.group == name] for name in sorted({each.group for each in trials})}
-    lines = tuple(
-        Line(
-            textwrap.fill(name.replace(",", ", "), _LEGEND_CHARACTERS),
-            [each.number for each in group],
-            [each.damage for each in group],
-            is_joined=False,
-        )
-        for name, group in groups.items()
-    )
+    lines = []
+    for name in sorted({trial.group for trial in trials}):
+        group = [trial for trial in trials if trial.group == name]
+        legend = textwrap.fill(name.replace(",", ", "), _LEGEND_CHARACTERS)
+        numbers = [trial.number for trial in group]
+        damages = [trial.damage for trial in group]
+        lines.append(Line(legend, numbers, damages, is_joined=False))
+
     labels = AxisLabels("The damage in each trial", "trial", f"lost ({trials[0].metric.unit})", whole_x=True)
-    draw_lines(labels, [Panel("", lines)], directory / "trials")
+    draw_lines(labels, [Panel("", tuple(lines))], directory / "trials")
 
 
 def _draw_curves(directory: Path, finding: Finding) -> None:
     metric = finding.found.metric
-    panels = [
-        Panel(
-            f"seed {each.run.seed}",
-            (
-                Line("attackers absent", each.baseline.heights, metric.list_values(each.baseline)),
-                Line("attacked", each.attacked.heights, metric.list_values(each.attacked)),
-            ),
-        )
-        for each in finding.repeated
-    ]
+    panels = []
+    for repetition in finding.repeated:
+        baseline = Line("attackers absent", repetition.baseline.heights, metric.list_values(repetition.baseline))
+        attacked = Line("attacked", repetition.attacked.heights, metric.list_values(repetition.attacked))
+        panels.append(Panel(f"seed {repetition.run.seed}", (baseline, attacked)))
+
     name = "test accuracy (%)" if metric.name == "accuracy" else f"test {metric.name}"
     draw_lines(AxisLabels("The worst attack", "round", name, whole_x=True), panels, directory / "curves")

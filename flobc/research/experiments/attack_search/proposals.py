@@ -56,8 +56,12 @@ _RANDOM_TRIALS = 5
 class Family:
     """An attack whose options are searched.
 
-    ``fixed``: the options that the user gave, as ``key=value``. ``starts``: the options to try first. ``code``: the
-    digest of a plug-in's code, in hex.
+    Attributes:
+        name: The attack's name, or ``module:Class``.
+        fixed: The options that the user gave, as ``key=value``.
+        space: The values to try for the other options.
+        starts: The options to try first.
+        code: The digest of a plug-in's code, in hex.
     """
 
     name: str
@@ -73,30 +77,45 @@ class Family:
 
 
 def load_trainer_family(text: str) -> Family:
-    """Return the family ``NAME:key=value``, in which the given options stay fixed. **Raises** UsageError."""
+    """Return the family of trainers' attacks ``NAME:key=value``, in which the given options stay fixed.
+
+    Raises:
+        UsageError: If there is no such attack, or it refuses the options.
+    """
     name, kind, options = find_attack(text, ATTACKS, Attack, "attack")
     code = compute_attack_digest(name, ATTACKS)
-    starts = [start | {"claim": start.get("claim", 1.0)} for start in _complete(kind, kind.search_starts)]
+    starts = [start | {"claim": start.get("claim", 1.0)} for start in _add_defaults(kind, kind.search_starts)]
     family = _build_family(name, options, {**kind.search_space, **_CLAIMS}, starts, code)
-    for start in family.starts:
+
+    for start in family.starts:  # report invalid options before the first run
         parse_attack(family.spell(start))
     return family
 
 
 def load_validator_family(text: str) -> Family:
-    """Like ``load_trainer_family``, for an attack by validators."""
+    """Return the family of validators' attacks ``NAME:key=value``, in which the given options stay fixed.
+
+    Raises:
+        UsageError: If there is no such attack, or it refuses the options.
+    """
     name, kind, options = find_attack(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
     code = compute_attack_digest(name, VALIDATOR_ATTACKS)
-    family = _build_family(name, options, kind.search_space, _complete(kind, [{}]), code)
-    parse_validator_attack(family.spell(family.starts[0]))
+    family = _build_family(name, options, kind.search_space, _add_defaults(kind, [{}]), code)
+
+    parse_validator_attack(family.spell(family.starts[0]))  # report invalid options before the first run
     return family
 
 
-def _complete(kind: type[Any], starts: Sequence[Mapping[str, object]]) -> list[dict[str, object]]:
-    """Return the starts with the defaults of an attack's options. **Raises** UsageError for an unknown option."""
+def _add_defaults(kind: type[Any], starts: Sequence[Mapping[str, object]]) -> list[dict[str, object]]:
+    """Return the starts with the default of each searched option that they lack. Refuse unknown options."""
     parameters = inspect.signature(kind).parameters
-    for key in {*kind.search_space, *(key for start in starts for key in start)} - {*parameters, *_CLAIMS}:
-        raise UsageError(f"{kind.__name__} searches the option {key!r}, which it does not take; fix its declaration.")
+    declared = set(kind.search_space).union(*starts)
+    unknown = declared - set(parameters) - set(_CLAIMS)
+    if unknown:
+        raise UsageError(
+            f"{kind.__name__} searches the option {min(unknown)!r}, which it does not take; fix its declaration."
+        )
+
     defaults = {key: item.default for key, item in parameters.items() if item.default is not item.empty}
     searched = {key: value for key, value in defaults.items() if key in kind.search_space}
     return [{**searched, **start} for start in starts]
@@ -105,11 +124,18 @@ def _complete(kind: type[Any], starts: Sequence[Mapping[str, object]]) -> list[d
 def _build_family(
     name: str, options: str, space: SearchSpace, starts: Sequence[Mapping[str, object]], code: bytes
 ) -> Family:
-    fixed = tuple(filter(None, options.split(",")))
-    keys = {option.partition("=")[0] for option in fixed}
-    free = [{key: value for key, value in start.items() if key not in keys} for start in starts]
-    distinct = tuple(start for position, start in enumerate(free) if start not in free[:position])
-    return Family(name, fixed, {key: space[key] for key in space if key not in keys}, distinct, code.hex())
+    fixed = tuple(option for option in options.split(",") if option)
+    fixed_keys = {option.partition("=")[0] for option in fixed}
+    free_space = {key: values for key, values in space.items() if key not in fixed_keys}
+
+    # Starts that differ only in fixed options are the same attack.
+    free_starts: list[Mapping[str, object]] = []
+    for start in starts:
+        free = {key: value for key, value in start.items() if key not in fixed_keys}
+        if free not in free_starts:
+            free_starts.append(free)
+
+    return Family(name, fixed, free_space, tuple(free_starts), code.hex())
 
 
 @dataclass(frozen=True)
@@ -121,7 +147,9 @@ class Adversary:
 
     @property
     def _roles(self) -> dict[str, tuple[Family, ...]]:
-        return {"trainers": self.trainers} | ({"validators": self.validators} if self.validators else {})
+        if self.validators:
+            return {"trainers": self.trainers, "validators": self.validators}
+        return {"trainers": self.trainers}
 
     def spell(self, point: Point, role: str) -> str:
         """Return the attack of the ``trainers`` or ``validators`` without a share, or no text if they are honest."""
@@ -133,42 +161,62 @@ class Adversary:
 
     def name_group(self, point: Point) -> str:
         """Return the trainers' family, with the value of its first option if this is a word."""
-        family = self.trainers[point["trainers"]]
-        first = point.get(f"trainers/{point['trainers']}/{next(iter(family.space), '')}")
-        return family.spell({}) + (f" {first}" if isinstance(first, str) else "")
+        position = point["trainers"]
+        family = self.trainers[position]
+        name = family.spell({})
+
+        first_option = next(iter(family.space), "")
+        value = point.get(f"trainers/{position}/{first_option}")
+        return f"{name} {value}" if isinstance(value, str) else name
 
     def propose(self, seed: int, number: int, results: Results) -> Point:
-        """Return trial ``number``, counted from 0."""
+        """Choose the attack of a trial.
+
+        Args:
+            seed: The search's seed.
+            number: The trial's number, counted from 0.
+            results: The trials that have finished so far.
+        """
         starts = self._list_starts()
         if number < len(starts):
             return starts[number]
+
         rng = np.random.default_rng(derive_seed(seed, "proposal", number))
-        if not results or (number - len(starts)) % 2:
-            families = _ask({role: range(len(each)) for role, each in self._roles.items()}, results, rng)
-            return families | self._ask_options(families, results, rng)
-        worst = max(results, key=lambda result: result[1])[0]
-        changes = [item for item in self._ask_options(worst, results, rng).items() if item not in worst.items()]
-        return worst | dict(changes[position] for position in sorted(rng.permutation(len(changes))[:_CHANGES]))
+        if results and (number - len(starts)) % 2 == 0:
+            return self._refine_worst(results, rng)
+
+        families = _ask({role: range(len(choices)) for role, choices in self._roles.items()}, results, rng)
+        return families | self._ask_options(families, results, rng)
+
+    def _refine_worst(self, results: Results, rng: np.random.Generator) -> Point:
+        """Return the worst attack so far, with a few of the values that Optuna proposes for it."""
+        worst, _ = max(results, key=lambda result: result[1])
+        proposed = self._ask_options(worst, results, rng)
+
+        changes = [item for item in proposed.items() if item not in worst.items()]
+        chosen = sorted(rng.permutation(len(changes))[:_CHANGES])
+        return worst | dict(changes[position] for position in chosen)
 
     def _ask_options(self, families: Point, results: Results, rng: np.random.Generator) -> Point:
         """Return options for the families of a point. Optuna relates options only if all its trials have them."""
         options: Point = {}
-        for role, each in self._roles.items():
+        for role, choices in self._roles.items():
             position = families[role]
-            space = {f"{role}/{position}/{key}": values for key, values in each[position].space.items()}
-            options |= _ask(space, [result for result in results if result[0][role] == position], rng)
+            space = {f"{role}/{position}/{key}": values for key, values in choices[position].space.items()}
+            family_results = [(point, damage) for point, damage in results if point[role] == position]
+            options |= _ask(space, family_results, rng)
         return options
 
     def _list_starts(self) -> list[Point]:
         """Return the known attacks. Families take turns, so that a short search tries each."""
         liars = _build_point("validators", 0, self.validators[0].starts[0]) if self.validators else {}
-        turns = range(max(len(family.starts) for family in self.trainers))
-        return [
-            _build_point("trainers", position, family.starts[turn]) | liars
-            for turn in turns
-            for position, family in enumerate(self.trainers)
-            if turn < len(family.starts)
-        ]
+
+        points = []
+        for turn in range(max(len(family.starts) for family in self.trainers)):
+            for position, family in enumerate(self.trainers):
+                if turn < len(family.starts):
+                    points.append(_build_point("trainers", position, family.starts[turn]) | liars)
+        return points
 
 
 def _ask(space: SearchSpace, results: Results, rng: np.random.Generator) -> Point:
@@ -177,11 +225,13 @@ def _ask(space: SearchSpace, results: Results, rng: np.random.Generator) -> Poin
     sampler = optuna.samplers.TPESampler(seed=int(rng.integers(2**32)), n_startup_trials=_RANDOM_TRIALS)
     with _quiet():
         study = optuna.create_study(sampler=sampler, direction="maximize")
+
     for point, damage in results:
         # A start may lack a value, or have one outside the range.
         inside = {name: point[name] for name in space if name in point and _contains(space[name], point[name])}
         known = {name: distributions[name] for name in inside}
         study.add_trial(optuna.trial.create_trial(params=inside, distributions=known, value=damage))
+
     proposed = study.ask(distributions).params
     return {name: _round(proposed[name], values) for name, values in space.items()}
 
@@ -195,9 +245,11 @@ def _is_whole(values: SearchRange) -> bool:
 
 
 def _contains(values: SearchRange | Sequence[Choice], value: Any) -> bool:
-    if isinstance(values, SearchRange):
-        return bool(values.low <= value <= values.high and (not _is_whole(values) or value == math.floor(value)))
-    return value in values
+    if not isinstance(values, SearchRange):
+        return value in values
+    if not values.low <= value <= values.high:
+        return False
+    return not _is_whole(values) or bool(value == math.floor(value))
 
 
 def _build_distribution(values: SearchRange | Sequence[Choice]) -> BaseDistribution:
@@ -211,7 +263,8 @@ def _build_distribution(values: SearchRange | Sequence[Choice]) -> BaseDistribut
 def _round(value: Any, values: SearchRange | Sequence[Choice]) -> object:
     if not isinstance(values, SearchRange) or _is_whole(values):
         return value
-    return min(max(float(f"{value:.{_DIGITS}g}"), values.low), values.high)
+    rounded = float(f"{value:.{_DIGITS}g}")
+    return min(max(rounded, values.low), values.high)
 
 
 @contextmanager

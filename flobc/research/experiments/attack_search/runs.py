@@ -22,6 +22,7 @@ from flobc.learning.task_api.task import Task
 from flobc.learning.tasks import get_task
 from flobc.preparation.data_shards import Shards, build_shards
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.research.simulation.run_result import RunResult
 from flobc.research.simulation.runner import run_trial
 from flobc.research.simulation.scenario_loader import SimulationSpec, read_simulation
 
@@ -75,53 +76,72 @@ class Simulator:
     def __init__(self, scenario: str, task: Task | None) -> None:
         self._scenario = scenario
         self._task = task
-        self._loaded = task
+        self._loaded_task = task
         self._shards: dict[int, Shards] = {}
 
     def write_scenario(self, run: Run) -> str:
         """Return the scenario with the attacks and the seed of a run."""
-        attacks = {"trainers": [run.attack]} | ({"validators": [run.validator_attack]} if run.validator_attack else {})
+        attacks = {"trainers": [run.attack]}
+        if run.validator_attack:
+            attacks["validators"] = [run.validator_attack]
+
+        _, root = parse_document("scenario", self._scenario)
         changes = build_node({"run": {"seed": run.seed}, "attacks": attacks})
-        return write_node(merge(parse_document("scenario", self._scenario)[1], changes))
+        return write_node(merge(root, changes))
 
     def simulate(self, run: Run) -> Outcome:
-        """Return the outcome of a run, even if the chain stops. **Raises** UsageError for invalid input."""
+        """Return the outcome of a run, even if the chain stops.
+
+        Raises:
+            UsageError: If the scenario or an attack is invalid.
+        """
         started_s = time.monotonic()
         simulation = read_simulation("scenario", self.write_scenario(run), task=self._task)
         settings = simulation.settings
+
         tests_from = 0 if run.has_curve or settings.patience else settings.rounds - LAST_ROUNDS + 1
         outcome = self._simulate(simulation, tests_from, started_s)
-        # The last models of a chain that stopped early were not tested.
-        return self._simulate(simulation, 0, started_s) if outcome.stopped and tests_from > 1 else outcome
+
+        # The last models of a chain that stopped early were not tested, so repeat it with all tests.
+        if outcome.stopped and tests_from > 1:
+            return self._simulate(simulation, tests_from=0, started_s=started_s)
+        return outcome
 
     def _simulate(self, simulation: SimulationSpec, tests_from: int, started_s: float) -> Outcome:
         settings = simulation.settings
         set_device(settings.device)
-        task = self._loaded = self._loaded or get_task(settings.task)
+        task = self._loaded_task or get_task(settings.task)
+        self._loaded_task = task
         if settings.seed not in self._shards:
             self._shards = {settings.seed: build_shards(settings, task)}
+
         # Stopping the chain is a success for an attacker.
         result, stopped = run_trial(simulation, task, shards=self._shards[settings.seed], tests_from=tests_from)
-        prepared = result.prepared
-        blocks = result.blocks
-        names = result.names
-        attackers = {prepared.trainers[index].public_key for index in result.attacks}
-        shares = sum(item.share for block in blocks for item in block.body.decisions if item.trainer in attackers)
-        sites = result.site_nodes
-        notices = NoticeWatch(prepared.genesis.params, blocks, sites).list_notices()
-        parties = {key for notice in notices for key in notice.parties}
-        tests = result.tests
-        return Outcome(
-            heights=list(tests),
-            tests=[test.values for test in tests.values()],
-            weight=shares / WEIGHT_ONE / max(1, len(blocks)),
-            notices=[notice.describe(Annotations(names, sites=sites)) for notice in notices],
-            named=len(parties & attackers),
-            accused=len(parties - attackers),
-            stopped=stopped,
-            seconds=time.monotonic() - started_s,
-            deviations=list(result.deviations),
-        )
+        return _build_outcome(result, stopped, started_s)
+
+
+def _build_outcome(result: RunResult, stopped: str, started_s: float) -> Outcome:
+    blocks = result.blocks
+    attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
+    decisions = [decision for block in blocks for decision in block.body.decisions]
+    attackers_share = sum(decision.share for decision in decisions if decision.trainer in attackers)
+
+    notices = NoticeWatch(result.prepared.genesis.params, blocks, result.site_nodes).list_notices()
+    annotations = Annotations(result.names, sites=result.site_nodes)
+    parties = {key for notice in notices for key in notice.parties}
+
+    tests = result.tests
+    return Outcome(
+        heights=list(tests),
+        tests=[test.values for test in tests.values()],
+        weight=attackers_share / WEIGHT_ONE / max(1, len(blocks)),
+        notices=[notice.describe(annotations) for notice in notices],
+        named=len(parties & attackers),
+        accused=len(parties - attackers),
+        stopped=stopped,
+        seconds=time.monotonic() - started_s,
+        deviations=list(result.deviations),
+    )
 
 
 class Workers:
@@ -135,14 +155,18 @@ class Workers:
     def simulate(self, runs: Iterable[Run]) -> Iterator[tuple[Run, Outcome]]:
         """Yield each run when it ends. The next one is taken from ``runs`` only when a worker is free."""
         if self._pool is None:
-            yield from ((run, self._simulator.simulate(run)) for run in runs)
+            for run in runs:
+                yield run, self._simulator.simulate(run)
             return
+
         waiting = iter(runs)
         running: dict[Future[Outcome], Run] = {}
         while True:
-            running |= {self._pool.submit(_simulate, run): run for run in islice(waiting, self._count - len(running))}
+            for run in islice(waiting, self._count - len(running)):
+                running[self._pool.submit(_simulate, run)] = run
             if not running:
                 return
+
             for future in wait(running, return_when=FIRST_COMPLETED).done:
                 yield running.pop(future), self._pool.get_result(future)
 

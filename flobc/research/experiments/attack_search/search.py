@@ -91,7 +91,7 @@ class AttackSearchResult:
 
 @dataclass(frozen=True)
 class SearchOptions:
-    """The arguments of ``search_attacks`` that concern the search. **Units**: shares in parts per million."""
+    """The arguments of ``search_attacks`` that concern the search. Shares are in parts per million."""
 
     attackers_ppm: int
     lying_ppm: int
@@ -135,8 +135,10 @@ def search_attacks(
     Returns:
         The worst attack and what it costs, and all trials.
 
-    **Raises** UsageError if an argument is invalid, or ``out`` holds other files or another search; DataError if data
-    is missing; FlobcError if the chain stops without any attack.
+    Raises:
+        UsageError: If an argument is invalid, or ``out`` holds other files or another search.
+        DataError: If data is missing.
+        FlobcError: If the chain stops without any attack.
 
     Examples:
         >>> from flobc import search_attacks
@@ -146,24 +148,41 @@ def search_attacks(
         ('sign_flip:claim=20,factor=1.0@0.3', True)
     """
     options = SearchOptions(
-        accept_plain(share(1)).read("attackers", spell(attackers)),
-        accept_plain(share()).read("lying_validators", spell(lying_validators)),
-        [families] if isinstance(families, str) else families,
-        [validator_families] if isinstance(validator_families, str) else validator_families,
-        whole(1).read("trials", spell(trials)),
-        whole(1).read("seeds", spell(seeds)),
-        whole(0).read("workers", spell(workers)),
+        attackers_ppm=accept_plain(share(1)).read("attackers", spell(attackers)),
+        lying_ppm=accept_plain(share()).read("lying_validators", spell(lying_validators)),
+        families=[families] if isinstance(families, str) else families,
+        validator_families=[validator_families] if isinstance(validator_families, str) else validator_families,
+        trials=whole(1).read("trials", spell(trials)),
+        seeds=whole(1).read("seeds", spell(seeds)),
+        workers=whole(0).read("workers", spell(workers)),
     )
-    given = read_values(parameters | ({"task": task} if isinstance(task, str) else {}))
-    own = None if isinstance(task, str) else task
-    return run_search(load_chain(scenario, given, own), own, options, expand_path(str(out)))
+
+    if isinstance(task, str):
+        parameters["task"] = task
+        task = None
+    chain = load_chain(scenario, read_values(parameters), task)
+
+    return run_search(chain, task, options, expand_path(str(out)))
 
 
 def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, task: Task | None) -> SimulationSpec:
-    """Return a scenario whose text includes the ``given`` parameters. **Raises** UsageError, also if it has attacks."""
+    """Load the chain that a search attacks.
+
+    Args:
+        scenario: A file's path or a dictionary, or None for an empty scenario.
+        given: Parameters that replace the scenario's.
+        task: A task object, or None for the task that the parameters name.
+
+    Returns:
+        A simulation whose text includes the parameters, so that the text alone repeats a run.
+
+    Raises:
+        UsageError: If the scenario is invalid or has attacks, or a parameter has no key in a scenario.
+    """
     if scenario is None:
         resolve(given, task, purpose="simulation")  # its messages name options instead of a scenario's lines
     source, root = parse_document(*load_scenario_text({} if scenario is None else scenario))
+
     sections: dict[str, dict[str, str]] = {}
     for parameter, value in given.items():
         key = find_key(parameter)
@@ -172,6 +191,7 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
         section, _, field = key.partition(".")
         sections.setdefault(section, {})[field] = PARAMETERS[parameter].show(value)
     root = merge(root, build_node(sections))
+
     simulation = check_simulation(source, root, task=task)
     attacks = simulation.scenario.attacks
     source.require(not (attacks.trainers or attacks.validators), "attacks", "are chosen by the search; leave them out.")
@@ -183,25 +203,42 @@ def run_search(
     task: Task | None,
     options: SearchOptions,
     directory: Path,
-    say: Callable[[str], None] = lambda _: None,
+    announce: Callable[[str], None] = lambda _: None,
 ) -> AttackSearchResult:
-    """Do the work of ``search_attacks``. ``say`` gets a sentence about each finished run."""
+    """Run or resume a search, repeat its worst trials with other seeds, and write the report.
+
+    Args:
+        chain: The result of ``load_chain``.
+        task: A task object, or None for the task that ``chain`` names.
+        options: The adversary, and how long to search.
+        directory: Where the search's state and report are stored.
+        announce: Gets a sentence about each finished run.
+
+    Raises:
+        UsageError: If the options are invalid, or ``directory`` holds other files or another search.
+        DataError: If data is missing.
+        FlobcError: If the chain stops without any attack.
+    """
     settings = chain.settings
-    if AttackSpec("", options.attackers_ppm / PPM).count_attackers(settings.trainers) == settings.trainers:
+    if _count_attackers(options.attackers_ppm, settings.trainers) == settings.trainers:
         raise UsageError("All trainers would attack, so there is no baseline; lower the share of attackers.")
     adversary = _build_adversary(settings, task or get_task(settings.task), options)
+
     if directory.is_dir() and not (directory / STATE).is_file() and any(directory.iterdir()):
         raise UsageError(f"{directory} is not empty and holds no search; choose another --out.")
     state = _State(directory, _compute_digest(chain, adversary, options))
+
     simulator = Simulator(chain.text, task)
     with lock_directory(directory), closing(Workers(simulator, options.workers or available_cores())) as workers:
         remove_unfinished(directory)
-        search = _Search(adversary, options, settings.seed, state, workers, say)
+        search = _Search(adversary, options, settings.seed, state, workers, announce)
         trials = search.search()
         findings = search.confirm(_choose_worst(trials))
+
         worst = findings[0]
         write_files(directory, {WORST: simulator.write_scenario(worst.worst.run)})
         write_report(directory, _describe_chain(settings, options), trials, findings)
+
     return AttackSearchResult(
         unit=worst.found.metric.unit,
         lost=worst.damage,
@@ -219,12 +256,20 @@ def _build_adversary(settings: ResolvedSettings, task: Task, options: SearchOpti
     """Return the families to search. This loads the data, so that mistakes are found before anything is written."""
     if options.validator_families and not options.lying_ppm:
         raise UsageError("An attack by validators needs validators that lie; add --lying-validators 25%.")
-    trainers = tuple(map(load_trainer_family, options.families or ["adaptive"]))
-    validators = tuple(map(load_validator_family, options.validator_families or LIES)) if options.lying_ppm else ()
+
+    trainers = [load_trainer_family(text) for text in options.families or ["adaptive"]]
+    validators = []
+    if options.lying_ppm:
+        validators = [load_validator_family(text) for text in options.validator_families or LIES]
+
     build_shards(settings, task)  # before the model, because some tasks build it from examples
     if not options.families and any(tensor.kind in ("buffer", "variance") for tensor in task.model_info().tensors):
-        trainers += (load_trainer_family("false_statistics"),)
-    return Adversary(trainers, validators)
+        trainers.append(load_trainer_family("false_statistics"))
+    return Adversary(tuple(trainers), tuple(validators))
+
+
+def _count_attackers(share_ppm: int, nodes: int) -> int:
+    return AttackSpec("", share_ppm / PPM).count_attackers(nodes) if share_ppm else 0
 
 
 def _compute_digest(chain: SimulationSpec, adversary: Adversary, options: SearchOptions) -> str:
@@ -235,8 +280,8 @@ def _compute_digest(chain: SimulationSpec, adversary: Adversary, options: Search
 
 
 def _describe_chain(settings: ResolvedSettings, options: SearchOptions) -> str:
-    attackers = AttackSpec("", options.attackers_ppm / PPM).count_attackers(settings.trainers)
-    liars = options.lying_ppm and AttackSpec("", options.lying_ppm / PPM).count_attackers(settings.validators)
+    attackers = _count_attackers(options.attackers_ppm, settings.trainers)
+    liars = _count_attackers(options.lying_ppm, settings.validators)
     return (
         f"The task is `{settings.task}`, with the preset `{settings.preset}`, the partition `{settings.partition}` and "
         f"{show_count(settings.rounds, 'round')}. Attacking trainers: {attackers} of {settings.trainers}. Lying "
@@ -246,21 +291,36 @@ def _describe_chain(settings: ResolvedSettings, options: SearchOptions) -> str:
 
 def _choose_worst(trials: Sequence[Comparison]) -> list[Comparison]:
     """Return the worst trial and those of other families, because the next worst are often nearly the same attack."""
-    distinct = {each.run: each for each in reversed(trials)}.values()
-    ranked = sorted(distinct, key=lambda each: (-each.damage, each.number))
-    leaders = {each.group: each.number for each in reversed(ranked)}.values()
-    return sorted(ranked, key=lambda each: each.number not in leaders)[:CONFIRMED]
+    distinct: dict[Run, Comparison] = {}
+    for trial in trials:
+        distinct.setdefault(trial.run, trial)
+    ranked = sorted(distinct.values(), key=lambda trial: (-trial.damage, trial.number))
+
+    worst_by_group: dict[str, Comparison] = {}
+    others = []
+    for trial in ranked:
+        if trial.group in worst_by_group:
+            others.append(trial)
+        else:
+            worst_by_group[trial.group] = trial
+    return [*worst_by_group.values(), *others][:CONFIRMED]
 
 
 class _State:
-    """The proposals and outcomes in a directory. **Raises** UsageError if they belong to another search."""
+    """The proposals and outcomes in a directory.
+
+    Raises:
+        UsageError: If they belong to another search.
+    """
 
     def __init__(self, directory: Path, digest: str) -> None:
         self._directory = directory
         self._digest = digest
         self.points: list[Point] = []
         self.outcomes: dict[Run, Outcome] = {}
-        if load_json(directory / STATE, self._read, "delete the directory and repeat the command") is None:
+
+        was_stored = load_json(directory / STATE, self._read, "delete the directory and repeat the command")
+        if not was_stored:
             self.save()
 
     def _read(self, data: Mapping[str, Any]) -> bool:
@@ -270,6 +330,7 @@ class _State:
             raise UsageError(
                 f"{self._directory} holds a search with another chain, adversary or code; choose another --out."
             )
+
         self.points = list(data["points"])
         self.outcomes = {Run(**run): Outcome(**outcome) for run, outcome in data["outcomes"]}
         return True
@@ -290,7 +351,7 @@ class _Search:
     seed: int
     state: _State
     workers: Workers
-    say: Callable[[str], None]
+    announce: Callable[[str], None]
 
     def __post_init__(self) -> None:
         self._compute_baselines([self.seed])
@@ -299,20 +360,27 @@ class _Search:
     def search(self) -> list[Comparison]:
         """Run all trials, and return them."""
         for run in self._compute(self._propose()):
-            self._announce("trial", next(each for each in self._list_trials() if each.run == run))
+            finished = next(trial for trial in self._list_trials() if trial.run == run)
+            self._announce_result("trial", finished)
         return self._list_trials()
 
     def confirm(self, trials: Sequence[Comparison]) -> list[Finding]:
         """Repeat trials with other seeds. Return the findings, the worst first."""
         seeds = range(self.seed + 1, self.seed + 1 + self.options.seeds)
         self._compute_baselines(seeds)
-        numbers = {self._build_run(each.number, seed): each.number for seed in seeds for each in trials}
+
+        numbers = {self._build_run(trial.number, seed): trial.number for seed in seeds for trial in trials}
         for run in self._compute(numbers):
-            self._announce(f"seed {run.seed}, trial", self._compare(numbers[run], run.seed))
-        findings = [Finding(each, [self._compare(each.number, seed) for seed in seeds]) for each in trials]
+            self._announce_result(f"seed {run.seed}, trial", self._compare(numbers[run], run.seed))
+
+        findings = []
+        for trial in trials:
+            repeated = [self._compare(trial.number, seed) for seed in seeds]
+            findings.append(Finding(trial, repeated))
         return sorted(findings, key=lambda finding: -finding.damage)
 
     def _propose(self) -> Iterator[Run]:
+        """Yield each trial's run. A new trial is proposed only when a worker is free, so from the newest results."""
         points = self.state.points
         for number in range(1, self.options.trials + 1):
             if number > len(points):
@@ -330,8 +398,10 @@ class _Search:
     def _compute_baselines(self, seeds: Iterable[int]) -> None:
         runs = list(map(self._build_baseline, seeds))
         for run in self._compute(runs):
-            self.say(f"seed {run.seed}, attackers absent: {self.state.outcomes[run].seconds:.1f} s")
-        for outcome in map(self.state.outcomes.__getitem__, runs):
+            self.announce(f"seed {run.seed}, attackers absent: {self.state.outcomes[run].seconds:.1f} s")
+
+        for run in runs:
+            outcome = self.state.outcomes[run]
             if outcome.stopped:
                 raise FlobcError(f"There is no baseline, because the run without attackers failed. {outcome.stopped}")
 
@@ -342,7 +412,8 @@ class _Search:
         point = self.state.points[number - 1]
         attack = f"{self.adversary.spell(point, 'trainers')}@{self.options.attackers_ppm / PPM:g}"
         lie = self.adversary.spell(point, "validators")
-        return Run(attack, lie and f"{lie}@{self.options.lying_ppm / PPM:g}", seed, has_curve=seed != self.seed)
+        validator_attack = f"{lie}@{self.options.lying_ppm / PPM:g}" if lie else ""
+        return Run(attack, validator_attack, seed, has_curve=seed != self.seed)
 
     def _compare(self, number: int, seed: int) -> Comparison:
         run = self._build_run(number, seed)
@@ -356,7 +427,12 @@ class _Search:
         finished = [number for number in numbers if self._build_run(number, self.seed) in self.state.outcomes]
         return [self._compare(number, self.seed) for number in finished]
 
-    def _announce(self, what: str, result: Comparison) -> None:
+    def _announce_result(self, what: str, result: Comparison) -> None:
         outcome = result.attacked
-        notes = [result.group, f"{outcome.seconds:.1f} s", "notice" if outcome.notices else "", outcome.stopped]
-        self.say(f"{what} {result.number}: {show_damage(result.damage)} lost ({', '.join(filter(None, notes))})")
+        notes = [result.group, f"{outcome.seconds:.1f} s"]
+        if outcome.notices:
+            notes.append("notice")
+        if outcome.stopped:
+            notes.append(outcome.stopped)
+
+        self.announce(f"{what} {result.number}: {show_damage(result.damage)} lost ({', '.join(notes)})")

@@ -28,8 +28,11 @@ Table = npt.NDArray[np.float32]
 class ObservedChange:
     """A change of a model that an attacker knows: an update, or the difference between two public models.
 
-    ``examples`` caused the change, in ``steps`` steps of each trainer. Both numbers are public. **Shapes**: ``base``
-    and ``difference`` (D,).
+    Attributes:
+        base: The model before the change, (D,).
+        difference: What was added to it, (D,).
+        examples: How many examples caused the change. This follows from the public headers.
+        steps: The most steps that a trainer took. This follows from them too.
     """
 
     base: Vector
@@ -39,7 +42,7 @@ class ObservedChange:
 
     @property
     def result(self) -> Vector:
-        """The model after the change. **Shapes**: (D,)."""
+        """The model after the change, (D,)."""
         return self.base + self.difference
 
 
@@ -57,14 +60,22 @@ class BackgroundKnowledge:
 
     @cached_property
     def inputs(self) -> Tensor:
-        """The features of the sample, in the shape that the model takes. **Raises** UsageError if they are not one."""
+        """The features of the sample, in the shape that the model takes.
+
+        Raises:
+            UsageError: If an example has several arrays of features.
+        """
         inputs = self.load(self.sample).inputs
         if not isinstance(inputs, Tensor):
             raise UsageError("Leakage can only be measured if the features of an example are a single array.")
         return inputs
 
     def build_module(self, vector: Vector) -> nn.Module:
-        """Return the model as a module. **Raises** UsageError if the task is not written in torch."""
+        """Return the model as a module.
+
+        Raises:
+            UsageError: If the task has no PyTorch model.
+        """
         module = self.task.restore_model(vector, self.model) if has_capability(self.task, ExportableTask) else None
         if not isinstance(module, nn.Module):
             raise UsageError(f"Leakage can only be measured with a model in torch, but {self.task.name} has none.")
@@ -76,7 +87,7 @@ class BackgroundKnowledge:
         return load_batch(examples, torch.device("cpu"), shape)
 
     def predict(self, vector: Vector, examples: Examples) -> Tensor:
-        """Return the logarithm of each class's probability. **Shapes**: (N, C)."""
+        """Return the logarithm of each class's probability for each example, (N, C)."""
         with torch.no_grad():
             scores = find_scores(self.load(examples).feed(self.build_module(vector), feeds_labels=False))
             return functional.log_softmax(scores, dim=1)
@@ -94,10 +105,11 @@ class AttackResult(ABC):
 
     def guess(self, others: Iterable[Examples]) -> float | None:
         """Return how much guessing achieves, in percent: the mean result for examples that did not cause the change."""
-        guesses = [value for examples in others if (value := self.compare(examples)) is not None]
+        results = [self.compare(examples) for examples in others]
+        guesses = [result for result in results if result is not None]
         return sum(guesses) / len(guesses) if guesses else None
 
 
 def flatten(examples: Examples) -> Table:
-    """Return the features, which must be a single array, as rows. **Shapes**: (N, F)."""
+    """Return the features, which must be a single array, as one row per example, (N, F)."""
     return np.asarray(examples.features, np.float32).reshape(len(examples), -1)

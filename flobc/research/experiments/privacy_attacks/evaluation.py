@@ -43,7 +43,7 @@ ORIGINAL = "original"
 SAMPLE = "closest of the sample"
 """The names of private images, and of the most similar images in the attackers' sample.
 
-What comes back is also chosen by its similarity. So only this comparison shows what it is worth.
+Reconstructions are also chosen by their similarity, so only this comparison shows what they are worth.
 """
 _VICTIMS = {"gradient": 1}
 """How many trainers are attacked, for attacks that take seconds for each. Other attacks attack all trainers but one."""
@@ -53,9 +53,12 @@ _GUESSES = 10
 
 @dataclass(frozen=True, eq=False)
 class Result:
-    """How much an attack found, and how much guessing finds, in percent. ``images``: what came back of the originals.
+    """What an attack achieved.
 
-    A number is None if the private data have no secret of this kind.
+    Attributes:
+        found: How much of the secret it found, in percent. None if the private data have no secret of this kind.
+        guessed: How much guessing finds, in the same way.
+        images: The closest reconstruction of each private example, (N, F), if the attack recovers examples.
     """
 
     found: float | None
@@ -93,34 +96,37 @@ class LeakageEvaluation:
     def measure(self, attack: str) -> dict[str, Any]:
         """Return as JSON data how much an attack finds from each position, and how much guessing finds.
 
-        If the attack recovers images, the data also contain some originals and what came back.
+        If the attack recovers images, the data also contain some originals and their reconstructions.
         """
         victims = range(len(self.shards.trainers) - 1)[: _VICTIMS.get(attack)]
-        results = {name: self.attack(attack, hold(self.chain), victims) for name, hold in POSITIONS.items()}
+        results = {name: self.attack(attack, build_view(self.chain), victims) for name, build_view in POSITIONS.items()}
         data: dict[str, Any] = {
             "found": {name: result.found for name, result in results.items()},
             "guessed": {name: result.guessed for name, result in results.items()},
         }
-        images = {name: result.images for name, result in results.items() if result.images is not None}
-        if images:
-            private = concatenate([self._get_private(victim) for victim in victims])[:MAX_PICTURES]
-            sample = flatten(self.background.sample)
-            images = {
-                ORIGINAL: flatten(private),
-                SAMPLE: Reconstruction(sample, sample).find_closest(private),
-                **images,
-            }
+
+        recovered = {name: result.images for name, result in results.items() if result.images is not None}
+        if recovered:
             data["shape"] = list(self.background.inputs.shape[1:])
-            low = float(self.background.inputs.min())
-            high = float(self.background.inputs.max())
-            data["images"] = {name: encode_pictures(rows[:MAX_PICTURES], low, high) for name, rows in images.items()}
+            data["images"] = self._encode_images(recovered, victims)
         return data
+
+    def _encode_images(self, recovered: dict[str, Table], victims: Sequence[int]) -> dict[str, list[str]]:
+        """Return the first private images, the closest ones of the sample, and what each position recovered."""
+        private = concatenate([self._get_private(victim) for victim in victims])[:MAX_PICTURES]
+        sample = flatten(self.background.sample)
+        images = {ORIGINAL: flatten(private), SAMPLE: Reconstruction(sample, sample).find_closest(private), **recovered}
+
+        low = float(self.background.inputs.min())
+        high = float(self.background.inputs.max())
+        return {name: encode_pictures(rows[:MAX_PICTURES], low, high) for name, rows in images.items()}
 
     def attack(self, attack: str, holdings: PartyView, victims: Sequence[int]) -> Result:
         """Attack some trainers from one position."""
         genesis = self.chain.prepared.genesis
         training = self.chain.prepared.settings.training
         known = list_changes(genesis, holdings, training, self.last)
+
         results = []
         for victim in victims:
             key = self.chain.prepared.trainers[victim].public_key
@@ -128,15 +134,16 @@ class LeakageEvaluation:
             if causes:  # otherwise the update was rejected, so no model depends on it, and it cannot be decrypted
                 closest = min(causes, key=lambda item: len(item.trainers))
                 results.append(self._attack_trainer(attack, victim, closest.change))
+
         images = [result.images for result in results if result.images is not None]
         return Result(
-            _average([result.found for result in results]),
-            _average([result.guessed for result in results]),
-            np.concatenate(images) if images and len(images) == len(victims) else None,
+            found=_average([result.found for result in results]),
+            guessed=_average([result.guessed for result in results]),
+            images=np.concatenate(images) if images and len(images) == len(victims) else None,
         )
 
     def _attack_trainer(self, attack: str, victim: int, change: ObservedChange) -> Result:
-        """Attack a trainer with a change. Several positions know the same changes, so results are kept."""
+        """Attack a trainer with a change. Several positions know the same changes, so results are cached."""
         key = attack, victim, change.difference.tobytes()
         if key not in self._results:
             finding = self._find(attack, change)
@@ -167,7 +174,18 @@ class LeakageEvaluation:
 
 
 def attack_chain(root: Path, prepared: PreparedChain, shards: Shards, seed: int, attack: str) -> dict[str, Any]:
-    """Return what an attack finds from each position on the chain in the run's directory ``root``, as JSON data."""
+    """Make a privacy attack on a finished chain from every position.
+
+    Args:
+        root: The run's directory.
+        prepared: The task, the settings and the keys of all parties.
+        shards: The private examples, with which the findings are compared.
+        seed: The run's seed, from which follows on which examples each trainer trained.
+        attack: A name in ``PRIVACY_ATTACKS``.
+
+    Returns:
+        The JSON data of ``LeakageEvaluation.measure``.
+    """
     with TemporaryDirectory(prefix="flobc-leakage-") as folder:
         return LeakageEvaluation(ObservedChain(root, prepared, Path(folder)), shards, seed).measure(attack)
 

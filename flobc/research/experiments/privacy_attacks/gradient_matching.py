@@ -21,7 +21,7 @@ from flobc.research.experiments.privacy_attacks.linear_inversion import Reconstr
 _PHASES = ((0.1, 110), (0.01, 80), (0.001, 80), (0.0001, 30))
 """Learning rate and number of steps of each phase of the search."""
 _MAX_IMAGES = 48
-"""The search looks for at most this many images. If more examples caused the change, hardly any comes back."""
+"""The search looks for at most this many images. If more examples caused the change, hardly any is found."""
 _SMOOTHNESS = 0.001
 """Weight of the differences between neighbouring pixels. Images are smooth, so this suppresses noise."""
 
@@ -29,23 +29,30 @@ _SMOOTHNESS = 0.001
 def invert_gradient(change: ObservedChange, background: BackgroundKnowledge) -> Reconstruction:
     """Search for examples whose gradient has the direction of the change.
 
-    This works with any layers. It assumes that the trainer took a single step, so with more steps less comes back. The
+    This works with any layers. It assumes that the trainer took a single step, so more steps reveal less. The
     labels are estimated first (:func:`~flobc.research.experiments.privacy_attacks.inference.estimate_labels`).
 
-    **Source**: Geiping et al. 2020, eq. 4: cosine distance, total variation, and the signs of the gradient.
+    The search follows Geiping et al. 2020, eq. 4: cosine distance, total variation, and the signs of the gradient.
     """
     module = background.build_module(change.base)
-    named = dict(module.named_parameters())
-    places = [placed for placed in place_tensors(background.model.tensors) if placed[0].name in named]
-    trained = [named[tensor.name] for tensor, _, _ in places]
-    wanted = [-torch.from_numpy(change.difference[start:stop]).view(tensor.shape) for tensor, start, stop in places]
-    labels = torch.from_numpy(estimate_labels(change, background).choose_labels(min(change.examples, _MAX_IMAGES)))
-    likely = background.inputs
-    images = likely.mean(dim=0) + likely.std() * torch.randn(
-        (len(labels), *likely.shape[1:]), generator=build_generator(0)
-    )
-    low = likely.min()
-    high = likely.max()
+    parameters = dict(module.named_parameters())
+    trained = []
+    wanted = []
+    for tensor, start, stop in place_tensors(background.model.tensors):
+        if tensor.name in parameters:
+            trained.append(parameters[tensor.name])
+            # A step goes against the gradient.
+            wanted.append(-torch.from_numpy(change.difference[start:stop]).view(tensor.shape))
+
+    count = min(change.examples, _MAX_IMAGES)
+    labels = torch.from_numpy(estimate_labels(change, background).choose_labels(count))
+
+    sample = background.inputs
+    noise = torch.randn((len(labels), *sample.shape[1:]), generator=build_generator(0))
+    images = sample.mean(dim=0) + sample.std() * noise
+    low = sample.min()
+    high = sample.max()
+
     with limited_threads():  # the tensors are small, so more threads would only wait for each other
         for rate, steps in _PHASES:
             gradient = torch.zeros_like(images)
@@ -56,6 +63,7 @@ def invert_gradient(change: ObservedChange, background: BackgroundKnowledge) -> 
                 gradient.copy_(torch.autograd.grad(distance, guessed)[0].sign())
                 optimizer.step()
                 images.clamp_(low, high)
+
     return Reconstruction(images.numpy().reshape(len(images), -1), flatten(background.sample))
 
 
@@ -65,6 +73,7 @@ def _compute_distance(
     """Return how much the gradient of these images differs from the wanted direction."""
     loss = functional.cross_entropy(find_scores(module(images)), labels)
     gradients = torch.autograd.grad(loss, trained, create_graph=True)
+
     product = sum(((one * other).sum() for one, other in zip(gradients, wanted, strict=True)), torch.zeros(()))
     lengths = torch.stack([_measure_length(gradients), _measure_length(wanted)]).prod()
     roughness = sum((images.diff(dim=axis).abs().mean() for axis in range(2, images.dim())), torch.zeros(()))

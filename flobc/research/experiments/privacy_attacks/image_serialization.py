@@ -22,13 +22,14 @@ def encode_pictures(images: Table, low: float, high: float) -> list[str]:
 
 
 def decode_pictures(leakage: Mapping[str, Any]) -> dict[str, Pictures]:
-    """Return private images and what came back from each position, or nothing if no images were attacked.
+    """Return the private images and each position's reconstructions, as (N, H, W) or (N, H, W, 3) each.
 
-    **Shapes**: (N, H, W) or (N, H, W, 3) each.
+    The result is empty if the attack recovers no images.
     """
     if "images" not in leakage:
         return {}
-    channels, height, width = ([1] * 3 + leakage["shape"])[-3:]
+
+    channels, height, width = [1, 1, 1, *leakage["shape"]][-3:]  # missing leading axes have the length 1
     decoded = {}
     for name, images in leakage["images"].items():
         pixels = np.frombuffer(bytes.fromhex("".join(images)), np.uint8).reshape(-1, channels, height, width)

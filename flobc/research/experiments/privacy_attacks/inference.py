@@ -23,14 +23,15 @@ _PREVAILING = 1.5
 
 @dataclass(frozen=True, eq=False)
 class LabelEstimate(AttackResult):
-    """The estimated share of each class. **Shapes**: ``shares`` (C,)."""
+    """The estimated share of each class, (C,)."""
 
     shares: Numbers
 
     def compare(self, examples: Examples) -> float:
         """Return how many labels are right, in percent, if the attacker names one label for each example."""
         named = np.bincount(self.choose_labels(len(examples)), minlength=len(self.shares))
-        return 100 * float(np.minimum(named, count_labels(examples, len(self.shares))).sum() / len(examples))
+        true = count_labels(examples, len(self.shares))
+        return 100 * float(np.minimum(named, true).sum() / len(examples))
 
     def choose_labels(self, count: int) -> npt.NDArray[np.int64]:
         """Return the most likely labels of ``count`` examples, in ascending order (largest remainder method)."""
@@ -42,7 +43,7 @@ class LabelEstimate(AttackResult):
 
 
 def count_labels(examples: Examples, classes: int) -> npt.NDArray[np.int64]:
-    """Return the number of examples of each class. **Shapes**: (C,)."""
+    """Return the number of examples of each class, (C,)."""
     return np.bincount(examples.labels, minlength=classes)
 
 
@@ -52,14 +53,20 @@ def estimate_labels(change: ObservedChange, background: BackgroundKnowledge) -> 
     In a step, the bias of a class rises by the learning rate times the difference between the share of examples with
     this label and the mean probability that the model predicts. The attacker measures this probability with its sample.
 
-    **Source**: Zhao et al. 2020; Wainakh et al. 2022.
+    The method is from Zhao et al. 2020 and Wainakh et al. 2022.
     """
-    biases = [placed for placed in place_tensors(background.model.tensors) if placed[0].kind == "train"][-1]
-    risen = change.difference[biases[1] : biases[2]].astype(np.float64)
+    spans = [
+        slice(start, stop) for tensor, start, stop in place_tensors(background.model.tensors) if tensor.kind == "train"
+    ]
+    bias_change = change.difference[spans[-1]].astype(np.float64)
+
     predicted = [_predict_shares(vector, background) for vector in (change.base, change.result)]
-    shares = np.mean(predicted, axis=0) + risen / (background.training.learning_rate * change.steps)
+    shares = np.mean(predicted, axis=0) + bias_change / (background.training.learning_rate * change.steps)
     shares = np.maximum(shares, 0)
-    return LabelEstimate(shares / shares.sum() if shares.sum() else np.full_like(shares, 1 / len(shares)))
+
+    if not shares.sum():
+        return LabelEstimate(np.full_like(shares, 1 / len(shares)))
+    return LabelEstimate(shares / shares.sum())
 
 
 def _predict_shares(vector: npt.NDArray[np.float32], background: BackgroundKnowledge) -> Numbers:
@@ -101,16 +108,14 @@ def find_members(change: ObservedChange, background: BackgroundKnowledge, *, sur
 
     The model before the change is the reference: it shows how difficult the example is.
 
-    **Source**: Yeom et al. 2018 for the loss; Watson et al. 2022 for the reference; Carlini et al. 2022 for the low
-    false positive rate.
+    The use of the loss is from Yeom et al. 2018, the reference from Watson et al. 2022, and the low false positive
+    rate from Carlini et al. 2022.
     """
 
     def score(examples: Examples) -> Numbers:
         rows = np.arange(len(examples))
-        before, after = (
-            background.predict(vector, examples).double().numpy()[rows, examples.labels]
-            for vector in (change.base, change.result)
-        )
+        before = background.predict(change.base, examples).double().numpy()[rows, examples.labels]
+        after = background.predict(change.result, examples).double().numpy()[rows, examples.labels]
         return np.asarray(after - before)
 
     return MembershipScores(score, score(background.sample), sure)
@@ -118,7 +123,7 @@ def find_members(change: ObservedChange, background: BackgroundKnowledge, *, sur
 
 @dataclass(frozen=True, eq=False)
 class ClassPriorEstimate(AttackResult):
-    """How much more likely the change made each class, and the class's usual share. **Shapes**: (C,) each."""
+    """How much more likely the change made each class, and the class's usual share, (C,) each."""
 
     gains: Numbers
     usual: Numbers
@@ -141,11 +146,9 @@ class ClassPriorEstimate(AttackResult):
 def find_prevailing_classes(change: ObservedChange, background: BackgroundKnowledge) -> ClassPriorEstimate:
     """Compare how likely the model finds each class before and after the change, on the attacker's sample.
 
-    **Source**: the property inference of Melis et al. 2019, with the model's own predictions as the features.
+    This is the property inference of Melis et al. 2019, with the model's own predictions as the features.
     """
-    before, after = (
-        background.predict(vector, background.sample).double().mean(dim=0).numpy()
-        for vector in (change.base, change.result)
-    )
+    before = background.predict(change.base, background.sample).double().mean(dim=0).numpy()
+    after = background.predict(change.result, background.sample).double().mean(dim=0).numpy()
     usual = count_labels(background.sample, len(before)) / len(background.sample)
     return ClassPriorEstimate(after - before, usual)

@@ -50,7 +50,11 @@ class PublicRound:
 
 
 def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[[bytes], Vector | None]) -> PublicRound:
-    """Read the last round from the log. **Raises** DataError if there is no block or no model."""
+    """Read the last round from the log. ``get_model`` returns a stored vector by its digest.
+
+    Raises:
+        DataError: If the chain has no block, or a model is missing.
+    """
     initial = build_initial_state(genesis)
     steps = [step for step in fold_log(initial, log) if step.committed is not None]
     missing = DataError("Leakage is measured in a chain's last round, but this chain has no block or lacks its models.")
@@ -67,6 +71,8 @@ def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[
     block = steps[-1].after.head
     before = load(parent.model)
     after = load(block.header.model)
+
+    # If a server optimiser took a step, the new model is not the old one plus the aggregate.
     if block.header.optimizer.steps > parent.optimizer.steps:
         if is_optimizer_state_private(genesis.params):
             headers = [step.before.head.header for step in steps] + [block.header]
@@ -76,7 +82,9 @@ def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[
             change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
         trained = genesis.model.count("train")
         after = np.concatenate([(before + change)[:trained], after[trained:]], dtype=np.float32)
-    return PublicRound(block, before, after, steps[-2].after if steps[1:] else initial)
+
+    opened = steps[-2].after if len(steps) > 1 else initial
+    return PublicRound(block, before, after, opened)
 
 
 def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray[np.float64]:
@@ -93,11 +101,14 @@ def _estimate_pseudo_gradient(genesis: Genesis, models: list[Vector]) -> NDArray
     """
     optimizer = build_optimizer(genesis.params.optimizer)
     beta = optimizer.momentum
-    moment = change = np.zeros(len(models[0]))
+
+    moment = np.zeros(len(models[0]))
+    change = moment
     for before, after in itertools.pairwise(models):
         step = after.astype(np.float64) - before
         if not step.any():  # the block accepted nothing, and the moment stayed
             continue
+
         if optimizer.name == "momentum":
             change = step / optimizer.learning_rate - beta * moment
         elif optimizer.name == "nesterov":
@@ -116,18 +127,22 @@ def list_changes(
     Updates with an older base than the last block's parent are ignored.
     """
     engine = UpdateEngine(genesis, holdings.reader)
-    known = []
     weights = {item.update: item.share / WEIGHT_ONE for item in last.block.body.decisions if item.share}
+
+    known = []
     rest = last.after - last.before
     hidden = []
     for decision, header in zip(last.block.body.decisions, last.block.body.headers, strict=True):
         update = _read_update(engine, holdings, decision.update, last.opened)
         if update is None:
-            hidden += [header] if decision.update in weights else []
+            if decision.update in weights:
+                hidden.append(header)
             continue
+
         rest = rest - np.float32(weights.get(decision.update, 0)) * update
         if header.base_height == last.block.height - 1:
             known.append(_describe([header], last.before, update, training))
+
     if hidden:
         share = sum(weights[header.update_id] for header in hidden)
         known.append(_describe(hidden, last.before, rest / np.float32(share), training))
@@ -135,14 +150,16 @@ def list_changes(
 
 
 def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opened: ChainState) -> Vector | None:
+    """Return an update, (D,), or None if this party does not have it or cannot open it."""
     payload = holdings.payloads.get(update)
-    genesis = engine.genesis
     if payload is None:
         return None
     if payload.header.masking is not None:
         return remove_masks(opened, holdings.masking_keys, payload)
+
+    chunk_size = engine.genesis.model.chunk_size
     try:
-        return decode_update(engine.read(payload), engine.layout, engine.steps.codec, genesis.model.chunk_size).update
+        return decode_update(engine.read(payload), engine.layout, engine.steps.codec, chunk_size).update
     except (NotFoundError, PayloadFault):
         return None
 

@@ -1,4 +1,4 @@
-"""Recover examples from the change of a linear layer, and compare what comes back with the originals."""
+"""Recover examples from the change of a linear layer, and compare the reconstructions with the originals."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _MIN_CHANGE = 1e-6
 
 @dataclass(frozen=True, eq=False)
 class Reconstruction(AttackResult):
-    """Guesses of private examples, and the attacker's ``sample``. **Shapes**: ``guesses`` (M, F), ``sample`` (N, F).
+    """Guesses of private examples, (M, F), and the attacker's ``sample`` of similar examples, (N, F).
 
     Similar examples are common, so a similar guess proves nothing. An example counts as recovered if one of the guesses
     is more similar to it than the whole sample.
@@ -32,11 +32,12 @@ class Reconstruction(AttackResult):
 
     def compare(self, examples: Examples) -> float:
         """Return how many of the examples were recovered, in percent."""
-        guessed, known = (_compute_likeness(examples, rows) for rows in (self.guesses, self.sample))
-        return 100 * float((guessed.max(axis=1, initial=-1) > known.max(axis=1)).mean())
+        best_guess = _compute_likeness(examples, self.guesses).max(axis=1, initial=-1)
+        best_known = _compute_likeness(examples, self.sample).max(axis=1)
+        return 100 * float((best_guess > best_known).mean())
 
     def find_closest(self, examples: Examples) -> Table:
-        """Return the most similar guess for each example, or zeros if there are no guesses. **Shapes**: (N, F)."""
+        """Return the most similar guess for each example, (N, F), or zeros if there are no guesses."""
         if not len(self.guesses):
             return np.zeros_like(flatten(examples))
         closest: Table = self.guesses[_compute_likeness(examples, self.guesses).argmax(axis=1)]
@@ -44,7 +45,7 @@ class Reconstruction(AttackResult):
 
 
 def _compute_likeness(examples: Examples, rows: Table) -> Table:
-    """Return the correlation of each example with each row. **Shapes**: (N, M)."""
+    """Return the correlation of each example with each row, (N, M)."""
     likeness: Table = _standardise(flatten(examples)) @ _standardise(rows).T
     return likeness
 
@@ -60,14 +61,15 @@ def invert_linear_layer(change: ObservedChange, background: BackgroundKnowledge)
     """Divide the change of the first layer's weights by the change of its biases.
 
     For each neuron, the result is a mixture of the examples that activated it, often of a single one. If the first
-    layer is not linear, nothing comes back.
+    layer is not linear, nothing is recovered.
 
-    **Source**: Phong et al. 2018; Geiping et al. 2020, proposition 3.1.
+    The method is from Phong et al. 2018, and proposition 3.1 of Geiping et al. 2020.
     """
     sample = flatten(background.sample)
     layer = find_linear_layer(background.model, change.difference, sample.shape[1])
     if layer is None:
         return Reconstruction(sample[:0], sample)
+
     weights, biases = layer
     moved = np.abs(biases) > _MIN_CHANGE
     return Reconstruction(weights[moved] / biases[moved, None], sample)
@@ -76,11 +78,12 @@ def invert_linear_layer(change: ObservedChange, background: BackgroundKnowledge)
 def find_linear_layer(model: ModelSpec, vector: Vector, inputs: int) -> tuple[Table, Table] | None:
     """Return the weights and biases of the first linear layer with this number of inputs, or None.
 
-    **Shapes**: (outputs, inputs) and (outputs,).
+    Their shapes are (outputs, inputs) and (outputs,).
     """
-    places = {tensor.name: (tensor.shape, start, stop) for tensor, start, stop in place_tensors(model.tensors)}
-    for name, (shape, start, stop) in places.items():
-        bias = places.get(f"{name.removesuffix('weight')}bias")
-        if len(shape) == 2 and shape[1] == inputs and bias is not None:
-            return vector[start:stop].reshape(shape), vector[bias[1] : bias[2]]
+    spans = {tensor.name: slice(start, stop) for tensor, start, stop in place_tensors(model.tensors)}
+
+    for tensor, start, stop in place_tensors(model.tensors):
+        bias = spans.get(f"{tensor.name.removesuffix('weight')}bias")
+        if len(tensor.shape) == 2 and tensor.shape[1] == inputs and bias is not None:
+            return vector[start:stop].reshape(tensor.shape), vector[bias]
     return None

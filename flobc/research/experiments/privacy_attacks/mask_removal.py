@@ -19,15 +19,17 @@ from flobc.protocol.secret_sharing import combine_shares
 def remove_masks(state: ChainState, keys: Mapping[bytes, Identity], payload: Payload) -> Vector | None:
     """Return an update from the head of ``state``, or None if these private masking keys, by member, do not open it.
 
-    Running variances are never negative in the result. **Shapes**: (D,).
+    The result has the shape (D,). Its running variances are never negative.
     """
     cohort = state.core.cohort
     header = payload.header
     if cohort is None or header.masking is None or not keys:
         return None
+
     seeds = _find_seeds(state, cohort, keys, payload)
     if mask_peaks(header.masking.peaks, seeds.negate())[-1]:
         return None
+
     unmasking = Unmasking(seeds, cohort.exponents, cohort.trainers[header.trainer].levels, ())
     zeros = np.zeros(state.genesis.model.size, np.float32)
     return apply_masked_sum(build_masked_coding(state.genesis), zeros, [payload.chunks], unmasking, FACTOR_ONE)
@@ -38,12 +40,17 @@ def _find_seeds(state: ChainState, cohort: Cohort, keys: Mapping[bytes, Identity
     trainer = payload.header.trainer
     if trainer in keys:
         return deal(Party(trainer, keys[trainer], state.head_digest, cohort), state.quorum).seeds
-    shares = {
-        number: open_box(Party(key, keys[key], state.head_digest, cohort), trainer, payload.chunks[0], [trainer])
-        for number, key in enumerate(cohort.validators, 1)
-        if key in keys
-    }
-    others = enumerate(cohort.trainers) if shares else ()
-    return sort_seeds(
-        [(trainer, other, combine_shares({number: own[at] for number, own in shares.items()})) for at, other in others]
-    )
+
+    boxes = {}
+    for number, key in enumerate(cohort.validators, 1):
+        if key in keys:
+            validator = Party(key, keys[key], state.head_digest, cohort)
+            boxes[number] = open_box(validator, trainer, payload.chunks[0], [trainer])
+    if not boxes:
+        return sort_seeds([])
+
+    seeds = []
+    for position, other in enumerate(cohort.trainers):
+        shares = {number: box[position] for number, box in boxes.items()}
+        seeds.append((trainer, other, combine_shares(shares)))
+    return sort_seeds(seeds)

@@ -3,7 +3,7 @@
 They serve to measure what a chain gives away (``flobc experiment leakage``). Attacks by trainers on the model are in
 :mod:`flobc.research.attacks`.
 
-An attack gets a :class:`ObservedChange` and the :class:`BackgroundKnowledge` that everybody knows, and returns a
+An attack gets an :class:`ObservedChange` and the :class:`BackgroundKnowledge` that every party has, and returns an
 :class:`AttackResult`. It never gets the private examples. Only the laboratory has them, to compare the finding with
 them.
 """

@@ -7,6 +7,7 @@ topic, a key) and opens it as this party would. Whether an update is readable is
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -56,13 +57,11 @@ def view_from_export(chain: ObservedChain, *, readable: bool = False) -> PartyVi
     """Return what the owner of an export holds. If it is ``readable``, a validator has added the secrets."""
     path = chain.folder / f"{'readable' if readable else 'plain'}.zip"
     export_chain(chain.open(), path, readable=readable, force=True)
-    export = open_chain(path)
-    try:
+
+    with closing(open_chain(path)) as export:
         payloads = {update: export.payload(update) for update in list_updates(export)}
         held = {update: payload for update, payload in payloads.items() if payload is not None}
         return PartyView(tuple(export.records()), held, PayloadReader(export.genesis, export.keys, export.secrets))
-    finally:
-        export.close()
 
 
 def list_updates(reader: ChainReader) -> list[bytes]:
@@ -80,30 +79,38 @@ def view_from_topics(
     """
     reader = chain.open()
     assembler = Assembler(lambda _: True)
+
     payloads = {}
     for update in list_updates(reader):
         sent = reader.payload(update)
-        for data in () if sent is None else build_records(sent):
+        if sent is None:
+            continue
+        for data in build_records(sent):
             record = read_record(data)
             whole = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
             if whole is not None:
                 payloads[compute_update_id(whole.header)] = whole
-    return PartyView(tuple(reader.records()), payloads, PayloadReader(reader.genesis, keys, secrets), _derive(keys))
+
+    payload_reader = PayloadReader(reader.genesis, keys, secrets)
+    return PartyView(tuple(reader.records()), payloads, payload_reader, _derive_masking_keys(keys))
 
 
-def _derive(members: Iterable[Identity]) -> dict[bytes, Identity]:
+def _derive_masking_keys(members: Iterable[Identity]) -> dict[bytes, Identity]:
     return {member.public_key: derive_masking_key(member, FIRST_ENTROPY) for member in members}
 
 
 def view_from_trainer(chain: ObservedChain) -> PartyView:
     """Return what the last trainer holds: the topics, and the secrets of its own updates."""
+    trainer = chain.prepared.trainers[-1]
     everything = view_from_topics(chain, chain.prepared.validators)
-    own = {}
+
+    secrets = {}
     for update, payload in everything.payloads.items():
-        is_own = payload.header.trainer == chain.prepared.trainers[-1].public_key
+        is_own = payload.header.trainer == trainer.public_key
         if is_own and chain.prepared.genesis.params.payloads != "open":
-            own[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
-    return replace(view_from_topics(chain, secrets=own), masking_keys=_derive(chain.prepared.trainers[-1:]))
+            secrets[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
+
+    return replace(view_from_topics(chain, secrets=secrets), masking_keys=_derive_masking_keys([trainer]))
 
 
 def view_from_validators(chain: ObservedChain) -> PartyView:
