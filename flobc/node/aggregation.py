@@ -100,8 +100,12 @@ class Sources(NamedTuple):
     round: tuple[Body, Header] | None = None
 
 
-Summand = tuple[UpdateHeader, int, int]
-"""An update with its weight in 2^-20, and its discount in 2^-16, which includes all clipping."""
+class Summand(NamedTuple):
+    """An update with its weight in 2^-20, and its discount in 2^-16, which includes all clipping."""
+
+    header: UpdateHeader
+    weight: int
+    discount: int
 
 
 def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
@@ -238,10 +242,14 @@ class UpdateEngine:
         """Return the terms of a round's aggregate, or none if it is not a sum that workers can divide among them."""
         if not inputs or self._masked is not None:
             return []
+
         rule = build_rule_spec(params.aggregation, len(inputs))
         mixture = _mix(rule, inputs)
-        terms = zip((item.header for item in inputs), mixture.weights, mixture.discounts, strict=True)
-        return list(terms) if is_sum(rule, mixture, self.layout) else []
+        if not is_sum(rule, mixture, self.layout):
+            return []
+
+        terms = zip(inputs, mixture.weights, mixture.discounts, strict=True)
+        return [Summand(item.header, weight, discount) for item, weight, discount in terms]
 
     @contextmanager
     def reading_rows(self, summands: Sequence[Summand], read: ReadUpdate) -> Iterator[UpdateRows]:

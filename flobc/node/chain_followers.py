@@ -27,12 +27,14 @@ from flobc.protocol.messages import Join, Presence, Record, get_record_type, rea
 
 T = TypeVar("T")
 
+DEFAULT_VOTE_DELAY_MS = 50
+
 
 class Follower:
     """A node's copy of the chain's state, with a method to publish records."""
 
     state: ChainState
-    vote_delay_ms: int | None = 50
+    vote_delay_ms: int | None = DEFAULT_VOTE_DELAY_MS
     """How long each validator has to list an update; None if all get the same updates at once (ROUND-21)."""
 
     def is_waiting(self, kind: type[Record], trainer: bytes = b"") -> bool:
@@ -171,13 +173,14 @@ class SharedLog(LogFollower):
         on_append: Callable[[int, bytes], None] = lambda _offset, _record: None,
     ) -> None:
         super().__init__(state)
-        self._on_append = on_append
         self.size_bytes = 0
         self._log = log
+        self._on_append = on_append
+
         self._remembers = remembers
         self._steps: dict[tuple[int, int], Step] = {}
         self._keys: deque[tuple[int, int]] = deque()
-        self._repeated: deque[bytes] = deque()
+        self._repeated: deque[bytes] = deque()  # the log's records after its last block, which a resumed run repeats
 
     def publish(self, record: bytes) -> bool:
         """Append a record and return whether the state changed.
@@ -190,16 +193,19 @@ class SharedLog(LogFollower):
         """Append a record, even if an equal one was rejected before. Return whether the state changed."""
         before = self.state
         if self._repeated and record != self._repeated[0]:
+            # A resumed run differs from the first one here, so the rest of the log takes effect first.
             self._repeated.clear()
             self.catch_up()
             if self.state is not before:
                 return True
-        if self._repeated:
+
+        if self._repeated:  # the log has this record already
             self._repeated.popleft()
         else:
             if self._remembers:
                 record = bytes(memoryview(record))  # a copy, because ``recall`` identifies records by ``id()``
             self._log.append(record)
+
         self._take_next(record)
         if self.state is before:
             self._refused.add(record)
@@ -223,6 +229,7 @@ class SharedLog(LogFollower):
             if self.state.height > last.height:
                 last = self.state
                 self._repeated.clear()
+
         self.state = last
         self.offset -= len(self._repeated)
 
@@ -243,11 +250,13 @@ class SharedLog(LogFollower):
         before = self.state
         self.offset += 1
         self.size_bytes += len(record)
+
         step = self._take(record)
         if self._remembers:
             key = (id(before), id(record))
             self._steps[key] = step
             self._keys.append(key)
+
         self._on_append(offset, record)
 
 
@@ -274,6 +283,8 @@ _Subject = tuple[int, bytes]
 
 @dataclass(frozen=True)
 class _Sent:
+    """One attempt to publish a record. Its identity tells it from a later attempt with the same bytes."""
+
     record: bytes
 
 
@@ -287,7 +298,16 @@ class LiveFollower(LogFollower):
 
     When this process starts, ``expect`` sets the log's end offset. ``caught_up`` is False until this process has read
     the log up to this offset. Until then the node must not act, because duties that follow from an old state may
-    already be done. ``on_failure`` is called with errors that no retry can fix.
+    already be done.
+
+    Args:
+        log: Where to publish records. The caller reads the log, and passes its records to ``take``.
+        state: The state before the record at ``offset``.
+        scheduler: The loop to which the broker's answers are posted.
+        offset: The offset of the next record to apply.
+        fold: Applies one record to a state.
+        choose_vote_delay_ms: Returns the ``vote_delay_ms`` for a state. It is asked again after each block.
+        on_failure: Called with an error of the log that no retry can fix.
     """
 
     def __init__(
@@ -297,22 +317,29 @@ class LiveFollower(LogFollower):
         scheduler: Scheduler,
         offset: int = 0,
         fold: Callable[[ChainState, bytes], Step] = take_record,
+        *,
+        choose_vote_delay_ms: Callable[[ChainState], int] = lambda _: DEFAULT_VOTE_DELAY_MS,
+        on_failure: Callable[[FlobcError], None] = lambda _: None,
     ) -> None:
         super().__init__(state, offset, fold)
-        self.on_failure: Callable[[FlobcError], None] = lambda _: None
         self._log = log
         self._scheduler = scheduler
-        self._sent: dict[_Subject, _Sent] = {}
-        self._target: int | None = None
+        self._on_failure = on_failure
+        self._sent: dict[_Subject, _Sent] = {}  # own records that were not read back yet
+        self._end_offset: int | None = None
+
+        self._choose_vote_delay_ms = choose_vote_delay_ms
+        self._update_vote_delay(state)
+        self.subscribe(on_commit=self._update_vote_delay)
 
     @property
     def caught_up(self) -> bool:
         """Whether this process has read all records that the log contained when the process started."""
-        return self._target is not None and self.offset >= self._target
+        return self._end_offset is not None and self.offset >= self._end_offset
 
     def expect(self, ends: Mapping[int, int]) -> None:
         """Set the log's end offset at the start of this process. ``ends`` maps each partition to its end offset."""
-        self._target = ends.get(0, 0)
+        self._end_offset = ends.get(0, 0)
 
     def is_waiting(self, kind: type[Record], trainer: bytes = b"") -> bool:
         """Return whether this node published such a record and has not read it back from the log yet."""
@@ -329,9 +356,11 @@ class LiveFollower(LogFollower):
         """
         if record in self._refused:
             return False
+
         subject = _get_subject(record)
         sent = _Sent(record)
         self._sent[subject] = sent
+
         answer = self._log.append(b"", record)
         answer.add_done_callback(lambda future: self._on_answer(subject, sent, future))
         return False
@@ -345,13 +374,19 @@ class LiveFollower(LogFollower):
         """Apply records in the order of the log."""
         for entry in entries:
             self.offset = entry.offset + 1  # set first, because a listener may store it as the offset to resume from
-            waiting = len(self._sent)
+            num_sent = len(self._sent)
             self._sent = {subject: sent for subject, sent in self._sent.items() if sent.record != entry.value}
-            if self._take(entry.value).broken is not None and len(self._sent) < waiting:
-                self._refused.add(entry.value)
-                self._lose()
 
-    def _lose(self) -> None:
+            step = self._take(entry.value)
+            is_own = len(self._sent) < num_sent
+            if is_own and step.broken is not None:
+                self._refused.add(entry.value)
+                self._notify_lost()
+
+    def _update_vote_delay(self, state: ChainState) -> None:
+        self.vote_delay_ms = self._choose_vote_delay_ms(state)
+
+    def _notify_lost(self) -> None:
         for listener in self._on_lost:
             listener()
 
@@ -363,11 +398,12 @@ class LiveFollower(LogFollower):
         error = future.exception()
         if isinstance(error, FlobcError) and not isinstance(error, TransientError):
             failure = error
-            self._scheduler.post(lambda: self.on_failure(failure))
+            self._scheduler.post(lambda: self._on_failure(failure))
+
         delay_ms = int(error.delay_s * 1000) if isinstance(error, TransientError) else RESEND_MS
         self._scheduler.post(lambda: self._scheduler.call_later(delay_ms, lambda: self._forget(subject, sent)))
 
     def _forget(self, subject: _Subject, sent: _Sent) -> None:
         if self._sent.get(subject) is sent:
             del self._sent[subject]
-            self._lose()
+            self._notify_lost()

@@ -319,12 +319,28 @@ class LearningEngine:
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
 
     def score_by_plugin(self, params: ChainParams, body: Body, parent: Header, **own: object) -> tuple[int, ...]:
-        """Return the result of the function ``score_by_plugin`` for a round. **Raises** like ``build_round``."""
-        pairs = ((body.headers[index], body.decisions[index]) for index in body.scored)
-        summands = [(header, 1, item.discount * item.clip // FACTOR_ONE) for header, item in pairs]
-        given = PluginRound(params, body, parent, self.get_model(parent.model), self._load_optimizer_vector)
+        """Return the score in 1e-6 that the chain's plug-in gives each scored update of a round (JOINT-11).
+
+        Args:
+            params: The round's params, which name the plug-in.
+            body: The round's updates and decisions.
+            parent: The header of the block before the round.
+            **own: The part of the plug-in's context that comes from the validator's data.
+
+        Raises:
+            NotFoundError: If a payload, the parent model or a page of the rule's state is not stored.
+            LocalProtocolError: If a payload is faulty.
+            UsageError: If the plug-in fails or returns no valid scores.
+        """
+        summands = []
+        for index in body.scored:
+            decision = body.decisions[index]
+            discount = decision.discount * decision.clip // FACTOR_ONE
+            summands.append(Summand(body.headers[index], weight=1, discount=discount))
+
+        plugin_round = PluginRound(params, body, parent, self.get_model(parent.model), self._load_optimizer_vector)
         with self._updates.reading_rows(summands, self._read_update) as rows:
-            return score_by_plugin(given, rows, **own)
+            return score_by_plugin(plugin_round, rows, **own)
 
     def read_boxes(self, header: UpdateHeader) -> bytes:
         """Return the chunk of a masked update that has the validators' boxes (MASK-7). **Raises** NotFoundError."""

@@ -26,23 +26,25 @@ class LightFollower(Follower):
 
     It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
     an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
-    certified by a quorum of the validators in force, and must prove the part of the state that the follower takes:
-    that of ``keys``, or the whole if there are none (CHAIN-47).
-    ``on_block`` is called with the state after each block.
+    certified by a quorum of the validators in force, and must prove the part of the state that the follower takes.
 
-    Trainers use this follower. They may not write to the log, so ``publish`` passes their requests to
-    ``on_publish``. Validators read them from the updates topic.
+    Args:
+        genesis: The chain. It is all that the follower trusts.
+        ledger: Gives blocks and states. ``stop`` closes it.
+        scheduler: The loop on which ``state`` changes.
+        keys: The keys whose part of the state to follow. If there are none, it follows the whole state (CHAIN-47).
     """
 
     def __init__(self, genesis: Genesis, ledger: LedgerPeer, scheduler: Scheduler, keys: Sequence[bytes] = ()) -> None:
-        self._keys = keys
         self.state = build_initial_state(genesis)
-        self.on_block: Callable[[ChainState], None] = lambda _: None
-        self.on_publish: Callable[[bytes], None] = lambda _: None
         self._ledger = ledger
         self._scheduler = scheduler
+        self._keys = keys
         self._client = build_light_client(genesis, ledger)
-        self._begun: int | None = None
+
+        self._on_block: Callable[[ChainState], None] = lambda _: None
+        self._on_publish: Callable[[bytes], None] = lambda _: None
+        self._start_height: int | None = None
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-follower", daemon=True)
 
@@ -52,60 +54,76 @@ class LightFollower(Follower):
 
         Before, ``state`` may be outdated.
         """
-        return self._begun is not None and self.state.height >= self._begun
+        return self._start_height is not None and self.state.height >= self._start_height
 
-    def start(self) -> None:
-        """Start to follow the ledger."""
+    def start(self, *, on_block: Callable[[ChainState], None], on_publish: Callable[[bytes], None]) -> None:
+        """Start to follow the ledger.
+
+        Args:
+            on_block: Called on the loop with the state after each block.
+            on_publish: Sends a record to the updates topic, from which validators relay it. Trainers may not write to
+                the log.
+        """
+        self._on_block = on_block
+        self._on_publish = on_publish
         self._thread.start()
 
     def stop(self, timeout_s: float) -> None:
-        """Stop following the ledger.
-
-        Close the ledger's client first; otherwise this waits for the ledger's next block.
-        """
+        """Close the ledger's client, and wait up to ``timeout_s`` for the thread to end."""
         self._stopping.set()
+        self._ledger.close()  # otherwise the thread would wait for the next block
         self._thread.join(timeout_s)
 
     def publish(self, record: bytes) -> bool:
         """Pass a request to ``on_publish``. Return False, because the state changes with a later block."""
-        self.on_publish(record)
+        self._on_publish(record)
         return False
 
     def _run(self) -> None:
         while not self._stopping.is_set():
             try:
-                newest = self._ledger.get_head()
-                if newest is not None and newest.height > self._client.head.height:
-                    self._take(newest, self._client.jump)
-                if self._begun is None:
-                    self._begun = self._client.head.height
-                for block in self._ledger.follow(self._client.head.height + 1):
-                    self._take(block, self._client.accept)
-                    if self._stopping.is_set():
-                        return
+                self._follow()
             except FlobcError as error:
                 logger.warning("Cannot read blocks from a ledger, retrying: %s", error)
                 if not isinstance(error, TransientError):
                     self._ledger.distrust()
             self._stopping.wait(RETRY_S)
 
+    def _follow(self) -> None:
+        """Jump to the ledger's newest block, and take each later one until the stream ends."""
+        newest = self._ledger.get_head()
+        if newest is not None and newest.height > self._client.head.height:
+            self._take(newest, self._client.jump)
+        if self._start_height is None:
+            self._start_height = self._client.head.height
+
+        for block in self._ledger.follow(self._client.head.height + 1):
+            self._take(block, self._client.accept)
+            if self._stopping.is_set():
+                return
+
     def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
-        """Verify a block and pass it to the loop. **Raises** VerificationError, TransientError."""
+        """Verify a block with ``accept``, and pass its state to the loop."""
         core, unseen = self._fetch_state(block.header)
         accept(block.header, block.certificate)
+
         state = replace(self._client.build_state(block, core), unseen_trainers=unseen)
-        self._scheduler.post(lambda: self._move(state))
+        self._scheduler.post(lambda: self._set_state(state))
 
     def _fetch_state(self, header: Header) -> tuple[CoreState, int]:
         """Return the followed part of a header's state, and the number of trainers that it lacks."""
-        if not 0 < len(self._keys) <= MAX_KEYS:
-            if (data := self._ledger.get_state(header.state)) is not None:
+        if 0 < len(self._keys) <= MAX_KEYS:
+            proof = self._ledger.get_state_proof(header.state, self._keys)
+            if proof is not None:
+                core = read_state_proof(proof, header, self._keys)
+                return core, proof.summary.num_trainers - len(core.trainers)
+        else:
+            data = self._ledger.get_state(header.state)
+            if data is not None:
                 return decode_state(data, header.state), 0
-        elif (proof := self._ledger.get_state_proof(header.state, self._keys)) is not None:
-            core = read_state_proof(proof, header, self._keys)
-            return core, proof.summary.num_trainers - len(core.trainers)
+
         raise TransientError(f"the ledger does not have the state of block {header.height} yet", RETRY_S)
 
-    def _move(self, state: ChainState) -> None:
+    def _set_state(self, state: ChainState) -> None:
         self.state = state
-        self.on_block(self.state)
+        self._on_block(state)

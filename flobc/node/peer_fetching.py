@@ -31,6 +31,7 @@ def fetch_with_retries(
         except FlobcError as error:
             logger.warning("model %s is not available yet, retrying: %s", digest.hex()[:12], error)
             model = None
+
         if model is not None or stopping.wait(RETRY_S):
             return model
     return None
@@ -51,8 +52,15 @@ def get_if_intact(get: Callable[[bytes], V | None], name: bytes) -> V | None:
 class FetchedModels:
     """A model store that fetches missing models from other nodes.
 
-    ``get`` can take long, so it must not run on the event loop. If ``stopping`` is given, ``get`` retries until that
-    event is set or ``is_wanted`` returns False. Otherwise it tries once.
+    ``get`` can take long, so it must not run on the event loop.
+
+    Args:
+        local: The store that is asked first, and that keeps what was fetched.
+        fetch: Returns the model with a digest from another node, or None. Without it, nothing is fetched.
+        stopping: If given, ``get`` retries until this event is set. Otherwise it tries once.
+        is_wanted: Returns whether the model with a digest is still worth a retry.
+        on_fetch: Called with False when a fetch starts, and with True when the model has arrived. It runs on the
+            thread that called ``get``.
     """
 
     def __init__(
@@ -61,16 +69,13 @@ class FetchedModels:
         fetch: Fetch | None,
         stopping: threading.Event | None = None,
         is_wanted: Callable[[bytes], bool] = lambda _: True,
+        on_fetch: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self.local = local
         self._fetch = fetch
         self._stopping = stopping
         self._is_wanted = is_wanted
-        self.on_fetch: Callable[[bool], None] = lambda _: None
-        """Called with False when a fetch from other nodes starts, and with True when the model has arrived.
-
-        It runs on the thread that called ``get``.
-        """
+        self._on_fetch = on_fetch
 
     def put(self, digest: bytes, model: Vector) -> None:
         """Add a model to the local store."""
@@ -79,15 +84,18 @@ class FetchedModels:
     def get(self, digest: bytes) -> Vector | None:
         """Return a model from the local store, or from the first node that has it."""
         model = get_if_intact(self.local.get, digest)
-        if model is None and self._fetch is not None:
-            self.on_fetch(False)
-            if self._stopping is None:
-                model = self._fetch(digest)
-            else:
-                model = fetch_with_retries(self._fetch, digest, self._stopping, self._is_wanted)
-            if model is not None:
-                self.on_fetch(True)
-                self.local.put(digest, model)
+        if model is not None or self._fetch is None:
+            return model
+
+        self._on_fetch(False)
+        if self._stopping is None:
+            model = self._fetch(digest)
+        else:
+            model = fetch_with_retries(self._fetch, digest, self._stopping, self._is_wanted)
+
+        if model is not None:
+            self._on_fetch(True)
+            self.local.put(digest, model)
         return model
 
     def has(self, digest: bytes) -> bool:
@@ -102,8 +110,15 @@ class FetchedModels:
 def get_payload(local: PayloadStore, fetch: Callable[[bytes], Payload | None] | None, update: bytes) -> Payload | None:
     """Return a payload from the local store, or else from the first node that has it.
 
-    This can take long and must not run on the event loop. **Raises** TransientError if the payload cannot be fetched
-    now.
+    This can take long and must not run on the event loop.
+
+    Args:
+        local: The store that is asked first, and that keeps what was fetched.
+        fetch: Returns an update's payload from another node, or None. Without it, nothing is fetched.
+        update: The update's id.
+
+    Raises:
+        TransientError: If the payload cannot be fetched now.
     """
     payload = get_if_intact(local.get, update)
     if payload is None and fetch is not None:

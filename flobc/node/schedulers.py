@@ -105,21 +105,30 @@ class VirtualScheduler:
 class WallScheduler:
     """A loop on the real clock. Results are handled as they arrive, so two runs differ.
 
-    If ``attended``, the loop keeps waiting for other threads' ``post`` even if it has no job or timer. ``on_job`` is
-    called on the worker after each job, with its kind and its duration in seconds.
+    Args:
+        executor: Runs the jobs.
+        attended: Whether the loop keeps waiting for other threads' ``post`` even if it has no job or timer.
+        on_job: Called on the worker after each job, with its kind and its duration in seconds.
     """
 
     _POLL_S = 0.2  # longest delay of Ctrl-C on platforms where it cannot interrupt a blocked queue
 
-    def __init__(self, executor: ThreadPoolExecutor, *, attended: bool = False) -> None:
+    def __init__(
+        self,
+        executor: ThreadPoolExecutor,
+        *,
+        attended: bool = False,
+        on_job: Callable[[str, float], None] = lambda _kind, _duration_s: None,
+    ) -> None:
         self._executor = executor
         self._attended = attended
+        self._on_job = on_job
+
         self._start_s = time.monotonic()
         self._order = itertools.count()
         self._timers: list[tuple[int, int, Callable[[], None]]] = []
         self._ready: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         self._running: Counter[str] = Counter()
-        self.on_job: Callable[[str, float], None] = lambda _kind, _duration_s: None
 
     @property
     def now_ms(self) -> int:
@@ -139,7 +148,7 @@ class WallScheduler:
             try:
                 return work()
             finally:
-                self.on_job(kind, time.monotonic() - start_s)
+                self._on_job(kind, time.monotonic() - start_s)
 
         def finish(future: Future[T]) -> None:
             self._running[kind] -= 1

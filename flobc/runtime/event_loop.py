@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from typing import TypeVar
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics
@@ -26,6 +27,8 @@ from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.genesis import Genesis
 from flobc.runtime.connection_monitor import ConnectionMonitor
 from flobc.runtime.watchdog import Watchdog
+
+T = TypeVar("T")
 
 UPDATE_PARTITIONS = 8
 WATCH_MS = 5_000
@@ -44,72 +47,71 @@ logger = logging.getLogger(__name__)
 class EventLoop:
     """A service's event loop and workers.
 
-    ``run`` returns after a call of ``stop``, and raises an error after a permanent failure.
+    Args:
+        prepare_worker: Called once on each worker thread, before its first job.
+        workers: The number of worker threads. By default, one for each core.
+        metrics: Records the service's metrics. By default, a new registry that is not served.
+        tracer: Records the service's spans. By default, nothing is traced.
+        connections: Learns when Kafka throttles the service's topics. By default, one that watches no certificate.
 
-    - ``step``: called after every event; starts what the node has to do next.
-    - ``on_stop``: functions that are called when the loop has ended. They must release blocked workers, because the
-      service then waits for all workers to finish.
-    - ``failure``: the first error that was passed to ``fail``.
-    - ``has_failed``: whether ``run`` ended because of ``fail`` or an exception. It is set before ``on_stop``.
-    - ``watchdog``: makes the loop fail if a thread hangs. It watches the loop itself; services add their readers.
-    - ``metrics``, ``tracer``: record what the service does.
-    - ``connections``: learns when Kafka throttles the service's topics.
+    Attributes:
+        scheduler: Submits jobs to the workers, and posts events to the loop.
+        stopping: Is set as soon as the service must stop. Threads wait for it instead of sleeping.
+        failure: The first error that was passed to ``fail``.
+        has_failed: Whether ``run`` ended because of ``fail`` or an exception. It is set before ``on_stop`` is called.
+        watchdog: Makes the loop fail if a thread hangs. It watches the loop itself; services add their readers.
     """
 
-    def __init__(self, prepare_worker: Callable[[], None] = lambda: None, workers: int | None = None) -> None:
+    def __init__(
+        self,
+        prepare_worker: Callable[[], None] = lambda: None,
+        workers: int | None = None,
+        *,
+        metrics: Metrics | None = None,
+        tracer: Tracer = NO_TRACES,
+        connections: ConnectionMonitor | None = None,
+    ) -> None:
+        self.metrics = metrics or Metrics()
+        self.tracer = tracer
+        self.connections = connections or ConnectionMonitor(self.metrics, {})
+
         self._executor = ThreadPoolExecutor(workers or available_cores(), "flobc-worker", initializer=prepare_worker)
-        self.scheduler = WallScheduler(self._executor, attended=True)
+        self.scheduler = WallScheduler(self._executor, attended=True, on_job=self._on_job)
+        self._busy_since_s: float | None = None
+
         self.stopping = threading.Event()
-        self.step: Callable[[], None] = lambda: None
-        self.metrics = Metrics()
-        self.connections = ConnectionMonitor(self.metrics, {})
-        self.tracer: Tracer = NO_TRACES
-        self.scheduler.on_job = self._on_job
-        self.on_stop: list[Callable[[], None]] = []
         self.failure: FlobcError | None = None
         self.has_failed = False
+
         self._turns = 0
-        self._busy_since_s: float | None = None
         self.watchdog = Watchdog(self.stopping, self.fail)
         self.watchdog.watch("The event loop", lambda: self._turns)
 
-    def run(self) -> None:
-        """Handle events. **Raises** the FlobcError that was passed to ``fail``, and any exception in a job."""
+    def run(self, *, step: Callable[[], None] = lambda: None, on_stop: Callable[[], None] = lambda: None) -> None:
+        """Handle events until ``stop`` or ``fail`` is called, then wait for the running jobs.
+
+        Args:
+            step: Called after every event, to start what the node has to do next.
+            on_stop: Called when the loop has ended. It must release blocked workers, because the loop then waits for
+                all workers to finish.
+
+        Raises:
+            FlobcError: The first error that was passed to ``fail``. An exception in a job is raised here too.
+        """
         gc.collect()
         gc.freeze()  # loaded modules are never freed, so garbage collections can skip them
         gc.set_threshold(max(COLLECT_AFTER, gc.get_threshold()[0]))
+
         self.watchdog.start()
         try:
-            self.scheduler.run_until(self._is_finished)
+            self.scheduler.run_until(lambda: self._take_turn(step))
         finally:
             self.has_failed = self.failure is not None or not self.stopping.is_set()
             self.stopping.set()
-            for end in self.on_stop:
-                end()
+            on_stop()
             self._executor.shutdown(wait=True, cancel_futures=True)
+
         self.raise_failure()
-
-    def raise_failure(self) -> None:
-        """Raise the error that was passed to ``fail``, if any."""
-        if self.failure is not None:
-            raise self.failure
-
-    def _on_job(self, kind: str, duration_s: float) -> None:
-        if kind in _TIMED_JOBS:
-            self.metrics.observe("flobc_job_seconds", duration_s, work=kind)
-
-    def _is_finished(self) -> bool:
-        self._turns += 1  # the scheduler asks several times a second, even without events
-        if not self.stopping.is_set():
-            self.step()
-        self._count_busy_time()
-        return self.stopping.is_set()
-
-    def _count_busy_time(self) -> None:
-        now_s = time.monotonic()
-        if self._busy_since_s is not None:
-            self.metrics.add("flobc_busy_seconds_total", now_s - self._busy_since_s)
-        self._busy_since_s = now_s if self.scheduler.has_jobs(other_than=_WATCH) else None
 
     def stop(self) -> None:
         """Make ``run`` return soon. Other threads may call this, but no signal handler."""
@@ -120,14 +122,29 @@ class EventLoop:
         self.failure = self.failure or error
         self.stop()
 
+    def raise_failure(self) -> None:
+        """Raise the error that was passed to ``fail``, if any."""
+        if self.failure is not None:
+            raise self.failure
+
     def repeat(self, work: Callable[[], None], pause_ms: int = WATCH_MS) -> None:
         """Run ``work`` on a worker now, and again ``pause_ms`` after each run ends."""
-        self.scheduler.submit(
-            _WATCH, work, 0, lambda _: self.scheduler.call_later(pause_ms, lambda: self.repeat(work, pause_ms))
-        )
+
+        def schedule_next(_result: None) -> None:
+            self.scheduler.call_later(pause_ms, lambda: self.repeat(work, pause_ms))
+
+        self.scheduler.submit(_WATCH, work, 0, schedule_next)
 
     def wait_for(self, what: str, attempt: Callable[[], None]) -> bool:
-        """Retry ``attempt`` while it raises TransientError, with increasing delays. Return False if the loop stops."""
+        """Retry ``attempt`` while it raises TransientError, with increasing delays.
+
+        Args:
+            what: The subject of the warning after each failure, such as "Kafka".
+            attempt: Runs on the calling thread, so call this only before ``run``.
+
+        Returns:
+            False if the loop was stopped before an attempt succeeded.
+        """
         delay_s = FIRST_RETRY_S
         while not self.stopping.is_set():
             try:
@@ -139,6 +156,30 @@ class EventLoop:
             else:
                 return True
         return False
+
+    def wait_for_result(self, what: str, attempt: Callable[[], T]) -> T | None:
+        """Retry like ``wait_for``, and return the result of ``attempt``, or None if the loop was stopped."""
+        results: list[T] = []
+        has_succeeded = self.wait_for(what, lambda: results.append(attempt()))
+        return results[0] if has_succeeded else None
+
+    def _take_turn(self, step: Callable[[], None]) -> bool:
+        """Let the node act on the last event. Return whether the loop must end."""
+        self._turns += 1  # the scheduler asks several times a second, even without events
+        if not self.stopping.is_set():
+            step()
+        self._count_busy_time()
+        return self.stopping.is_set()
+
+    def _count_busy_time(self) -> None:
+        now_s = time.monotonic()
+        if self._busy_since_s is not None:
+            self.metrics.add("flobc_busy_seconds_total", now_s - self._busy_since_s)
+        self._busy_since_s = now_s if self.scheduler.has_jobs(other_than=_WATCH) else None
+
+    def _on_job(self, kind: str, duration_s: float) -> None:
+        if kind in _TIMED_JOBS:
+            self.metrics.observe("flobc_job_seconds", duration_s, work=kind)
 
 
 @dataclass(frozen=True)
@@ -155,41 +196,62 @@ class Topics:
 
 
 def open_log(settings: KafkaSettings, genesis: Genesis, loop: EventLoop) -> Topic | None:
-    """Wait for Kafka and return the chain's log, or None if the loop stops. **Raises** UsageError.
+    """Wait for Kafka and open the chain's log. The first service creates the topic, and later ones check it.
 
-    The first service creates the topic. Later services check its configuration.
+    Args:
+        settings: How to reach Kafka.
+        genesis: The chain, whose id is part of the topic's name.
+        loop: Waits between the attempts, and records the topic's metrics.
+
+    Returns:
+        The topic, or None if the loop stops first.
+
+    Raises:
+        UsageError: If Kafka refuses this service, or the topic has another configuration.
     """
     name, _ = get_topic_names(genesis)
-    return _open_topic(settings, name, 1, None, loop)
+    return _open_topic(settings, name, loop, partitions=1, retention_s=None)
 
 
 def open_updates(settings: KafkaSettings, genesis: Genesis, loop: EventLoop, *, keep_updates: bool) -> Topic | None:
-    """Wait for Kafka and return the updates topic, or None if the loop stops. **Raises** UsageError.
+    """Wait for Kafka and open the updates topic. The first service creates it, and later ones check it.
 
-    Without ``keep_updates``, Kafka deletes old updates.
+    Args:
+        settings: How to reach Kafka.
+        genesis: The chain, whose params say for how long an update may be needed.
+        loop: Waits between the attempts, and records the topic's metrics.
+        keep_updates: Whether Kafka keeps updates forever. Otherwise it deletes those that no round can need.
+
+    Returns:
+        The topic, or None if the loop stops first.
+
+    Raises:
+        UsageError: If Kafka refuses this service, or the topic has another configuration.
     """
     _, name = get_topic_names(genesis)
     window_s = None if keep_updates else compute_updates_window_s(genesis.params.sync)
-    return _open_topic(settings, name, UPDATE_PARTITIONS, window_s, loop)
+    return _open_topic(settings, name, loop, partitions=UPDATE_PARTITIONS, retention_s=window_s)
 
 
 def _open_topic(
-    settings: KafkaSettings, name: str, partitions: int, retention_s: float | None, loop: EventLoop
+    settings: KafkaSettings, name: str, loop: EventLoop, *, partitions: int, retention_s: float | None
 ) -> Topic | None:
     label = name.rpartition(".")[2]
     settings = replace(settings, on_throttle=loop.connections.on_throttle)
-    opened: list[Topic] = []
 
-    def attempt() -> None:
+    def attempt() -> Topic:
         # Only the log needs one order. The records of an update stay in order with any number of partitions.
         ensure_topic(settings, name, partitions, retention_s, is_exact=label == "log")
-        opened.append(KafkaTopic(settings, name, meter=loop.metrics, label=label, is_lossy=label == "updates"))
+        return KafkaTopic(settings, name, meter=loop.metrics, label=label, is_lossy=label == "updates")
 
-    return opened[0] if loop.wait_for("Kafka", attempt) else None
+    return loop.wait_for_result("Kafka", attempt)
 
 
 def open_topics(settings: KafkaSettings, genesis: Genesis, loop: EventLoop, *, keep_updates: bool) -> Topics | None:
-    """Wait for Kafka and return both of the chain's topics, or None if the loop stops. **Raises** UsageError."""
+    """Open both of the chain's topics with ``open_log`` and ``open_updates``. Return None if the loop stops first."""
     log = open_log(settings, genesis, loop)
-    updates = None if log is None else open_updates(settings, genesis, loop, keep_updates=keep_updates)
-    return None if log is None or updates is None else Topics(log, updates)
+    if log is None:
+        return None
+
+    updates = open_updates(settings, genesis, loop, keep_updates=keep_updates)
+    return None if updates is None else Topics(log, updates)

@@ -9,18 +9,21 @@ import signal
 import sys
 import threading
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from pydantic.fields import FieldInfo
 
+from flobc.adapters.prometheus import Metrics
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import FlobcError, LogLostError, UsageError, VersionError, describe_origin, find_own_code
 from flobc.extras import explaining_missing_extras
 from flobc.host.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.learning.user_code.plugins import allow_rules
+from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.runtime import connection_monitor
 from flobc.runtime.credentials import ACCESS_FIELDS
 from flobc.runtime.event_loop import WATCH_MS, EventLoop
@@ -44,46 +47,43 @@ def run_service(
     description: str,
     kind: type[S],
     run: Callable[[S, EventLoop], None],
-    prepare_worker: Callable[[], None] = lambda: None,
+    *,
     arguments: Sequence[str] | None = None,
     workers: int | None = None,
+    prepare_worker: Callable[[], None] = lambda: None,
     before_threads: Callable[[S], None] = lambda _: None,
+    open_tracer: Callable[[str, S], AbstractContextManager[Tracer]] = lambda *_: nullcontext(NO_TRACES),
 ) -> int:
-    """Run a service until SIGTERM or SIGINT. Return the exit code: 0 after a signal, 2 for wrong settings.
+    """Run a service until SIGTERM or SIGINT.
 
-    ``workers``: number of worker threads (default: one per core). ``before_threads`` is the last chance to fork.
+    Args:
+        program: The program's name in its help text, its log and its metrics, such as ``flobc-trainer``.
+        description: The first line of the help text.
+        kind: The class of the service's settings, which are read from the environment or from a file.
+        run: The service itself. It returns when the loop has stopped.
+        arguments: The command line without the program's name. By default, that of this process.
+        workers: The number of worker threads. By default, one for each core.
+        prepare_worker: Called once on each worker thread, before its first job.
+        before_threads: Called while the process has a single thread, which is the last chance to fork.
+        open_tracer: Opens the loop's tracer, given the program's name and the settings. By default, nothing is traced.
+
+    Returns:
+        The exit code: 0 after a signal, 2 for wrong settings or an error in the task's own code, and otherwise that of
+        ``get_exit_code``. If Kafka has lost the log, the process starts again instead of returning.
     """
-    parser = ArgumentParser(
-        program, description=describe_settings(description, kind), formatter_class=RawDescriptionHelpFormatter
-    )
-    default = os.environ.get(FILE_VARIABLE) or None
-    parser.add_argument(FILE_OPTION, type=Path, default=default, metavar="PATH", help="a file with settings")
-    file = parser.parse_args(arguments).settings
+    settings_file = _parse_arguments(program, describe_settings(description, kind), arguments)
+
     try:
-        settings = load_settings(kind, file)
+        settings = load_settings(kind, settings_file)
         before_threads(settings)
+
         set_up_logging(settings.log_level)
         allow_rules(settings.allow_rules.split(","))
         keep_freed_memory()
-        loop = EventLoop(prepare_worker, workers)
-        pause_ms = round(1000 * RELEASE_S)
-        loop.scheduler.call_later(pause_ms, lambda: loop.repeat(release_freed_memory, pause_ms))
-        _stop_on_signals(loop, settings)
-        threading.excepthook = partial(_end_after_thread, loop)
         logger.info("%s starts on %s", program, describe_machine())
-        loop.metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
-        if settings.metrics:
-            _serve_metrics(loop, settings)
-        _watch_connections(loop, settings)
-        has_ended = threading.Event()
-        threading.Thread(target=_limit_drain, args=(program, loop, has_ended), name="flobc-drain", daemon=True).start()
-        try:
-            with logging_output(), explaining_missing_extras():
-                run(settings, loop)
-            loop.raise_failure()  # of a thread that died while the service waited for its servers
-        finally:
-            has_ended.set()
-            loop.metrics.close()
+
+        with _open_loop(program, settings, open_tracer(program, settings), workers, prepare_worker) as loop:
+            run(settings, loop)
     except LogLostError as error:
         _start_again(program, error)
         return 0
@@ -95,8 +95,60 @@ def run_service(
             raise
         print(f"{program}: The task's own code failed ({describe_origin(error)}).", file=sys.stderr, flush=True)
         return EXIT_USAGE
+
     logger.info("%s ends", program)
     return 0
+
+
+def _parse_arguments(program: str, help_text: str, arguments: Sequence[str] | None) -> Path | None:
+    """Return the settings file that the command line or the environment names. With ``--help``, exit instead."""
+    parser = ArgumentParser(program, description=help_text, formatter_class=RawDescriptionHelpFormatter)
+    default = os.environ.get(FILE_VARIABLE) or None
+    parser.add_argument(FILE_OPTION, type=Path, default=default, metavar="PATH", help="a file with settings")
+
+    settings_file: Path | None = parser.parse_args(arguments).settings
+    return settings_file
+
+
+@contextmanager
+def _open_loop(
+    program: str,
+    settings: ProgramSettings,
+    tracing: AbstractContextManager[Tracer],
+    workers: int | None,
+    prepare_worker: Callable[[], None],
+) -> Iterator[EventLoop]:
+    """Yield a loop that serves its metrics, and that a signal or the death of any thread stops."""
+    signals = _catch_signals()  # first, so that a signal during the following steps is not fatal
+    metrics = Metrics()
+    connections = _build_connection_monitor(metrics, settings)
+    has_ended = threading.Event()
+
+    try:
+        with logging_output(), explaining_missing_extras(), tracing as tracer:
+            loop = EventLoop(prepare_worker, workers, metrics=metrics, tracer=tracer, connections=connections)
+            threading.excepthook = partial(_end_after_thread, loop)
+            _start_daemon("flobc-signals", partial(_stop_after_signal, signals, loop, settings))
+            _start_daemon("flobc-drain", partial(_limit_drain, program, loop, has_ended))
+
+            metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
+            if settings.metrics:
+                _serve_metrics(metrics, settings)
+
+            connections.report()  # at once, because with an expired certificate the loop may never run
+            loop.scheduler.call_later(WATCH_MS, lambda: loop.repeat(connections.report))
+            release_ms = round(1000 * RELEASE_S)
+            loop.scheduler.call_later(release_ms, lambda: loop.repeat(release_freed_memory, release_ms))
+
+            yield loop
+        loop.raise_failure()  # of a thread that died while the service waited for its servers
+    finally:
+        has_ended.set()
+        metrics.close()
+
+
+def _start_daemon(name: str, target: Callable[[], None]) -> None:
+    threading.Thread(target=target, name=name, daemon=True).start()
 
 
 def get_exit_code(error: FlobcError) -> int:
@@ -106,42 +158,40 @@ def get_exit_code(error: FlobcError) -> int:
     return EXIT_USAGE if isinstance(error, UsageError) else EXIT_STOPPED
 
 
-def _serve_metrics(loop: EventLoop, settings: ProgramSettings) -> None:
-    address = loop.metrics.serve(settings.metrics)
+def _serve_metrics(metrics: Metrics, settings: ProgramSettings) -> None:
+    address = metrics.serve(settings.metrics)
     if isinstance(settings, ServiceSettings):
-        loop.metrics.set("flobc_restarts", record_start(settings.data, address))
+        metrics.set("flobc_restarts", record_start(settings.data, address))
     logger.info("serving metrics on %s", address)
 
 
-def _watch_connections(loop: EventLoop, settings: ProgramSettings) -> None:
+def _build_connection_monitor(metrics: Metrics, settings: ProgramSettings) -> connection_monitor.ConnectionMonitor:
     files = connection_monitor.list_certificate_files(settings)
     path = settings.data / connection_monitor.FILE_NAME if isinstance(settings, ServiceSettings) else None
-    loop.connections = connection_monitor.ConnectionMonitor(loop.metrics, files, path)
-    loop.connections.report()  # at once, because with an expired certificate the loop may never run
-    loop.scheduler.call_later(WATCH_MS, lambda: loop.repeat(loop.connections.report))
+    return connection_monitor.ConnectionMonitor(metrics, files, path)
 
 
 _signalled = threading.Event()
 
 
-def _stop_on_signals(loop: EventLoop, settings: ProgramSettings) -> None:
-    """Let SIGTERM and SIGINT stop the loop.
+def _catch_signals() -> queue.SimpleQueue[int]:
+    """Return a queue that receives SIGTERM and SIGINT from now on.
 
     A handler interrupts the main thread anywhere, also in the handler of an earlier signal. If it set an event whose
     lock that thread holds, the service would hang. Only a ``SimpleQueue`` is made for this.
     """
     signals: queue.SimpleQueue[int] = queue.SimpleQueue()
-
-    def stop() -> None:
-        signals.get()
-        _signalled.set()
-        if isinstance(settings, ServiceSettings):
-            record_stop(settings.data)
-        loop.stop()
-
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda received, _: signals.put(received))
-    threading.Thread(target=stop, name="flobc-signals", daemon=True).start()
+    return signals
+
+
+def _stop_after_signal(signals: queue.SimpleQueue[int], loop: EventLoop, settings: ProgramSettings) -> None:
+    signals.get()
+    _signalled.set()
+    if isinstance(settings, ServiceSettings):
+        record_stop(settings.data)
+    loop.stop()
 
 
 def _start_again(program: str, error: LogLostError) -> None:
@@ -170,9 +220,11 @@ def _limit_drain(program: str, loop: EventLoop, has_ended: threading.Event) -> N
     loop.stopping.wait()
     if has_ended.wait(DRAIN_S):
         return
+
     logger.warning("%s did not stop within %.0f s and is now ended", program, DRAIN_S)
     if isinstance(loop.failure, LogLostError):
         _start_again(program, loop.failure)
+
     if loop.failure is not None:
         logger.error("%s", loop.failure)
     logging.shutdown()

@@ -24,14 +24,13 @@ from __future__ import annotations
 import os
 import socket
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
-from typing import TypeVar
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from flobc.adapters.opentelemetry import open_tracer
-from flobc.ports.telemetry import MAX_TRACES, get_trace_id
+from flobc.ports.telemetry import MAX_TRACES, Tracer, get_trace_id
 from flobc.protocol.blocks import Block, Reason
 from flobc.protocol.consensus.state import ClosedRound, ScoringRound
-from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import ServiceSettings
 
 MAX_KNOWN = 4_096
@@ -44,21 +43,19 @@ READY = 3
 SEAL = 4
 """First bytes of the records that are traced (WIRE-10)."""
 
-S = TypeVar("S", bound=ServiceSettings)
 
+@contextmanager
+def open_service_tracer(program: str, settings: ServiceSettings) -> Iterator[Tracer]:
+    """Yield the tracer of this process, and close it afterwards.
 
-def traced(program: str, run: Callable[[S, EventLoop], None]) -> Callable[[S, EventLoop], None]:
-    """Return a function that sets ``loop.tracer``, calls ``run``, and then closes the tracer."""
-
-    def run_traced(settings: S, loop: EventLoop) -> None:
-        tracer = open_tracer(program, f"{socket.gethostname()}:{os.getpid()}", settings.traces_file)
-        loop.tracer = tracer
-        try:
-            run(settings, loop)
-        finally:
-            tracer.close()
-
-    return run_traced
+    Raises:
+        UsageError: If an environment variable for tracing is wrong.
+    """
+    tracer = open_tracer(program, f"{socket.gethostname()}:{os.getpid()}", settings.traces_file)
+    try:
+        yield tracer
+    finally:
+        tracer.close()
 
 
 def list_trace_ids(traces: Iterable[str]) -> list[str]:

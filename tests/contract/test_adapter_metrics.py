@@ -22,7 +22,7 @@ from flobc.adapters.redis.settings import RedisSettings
 from flobc.errors import LocalProtocolError, TransientError, UsageError
 from flobc.ops.local.free_ports import find_free_port
 from flobc.runtime.disk_usage import measure_redis
-from flobc_ledger.recorder import note_info
+from flobc_ledger.recorder import RedisMonitor
 from flobc_validator.scoring_pool import read_usage
 from tests.support.brokers import kafka_address
 from tests.support.scraping import add_up, scrape
@@ -91,10 +91,10 @@ def test_whoever_follows_is_counted_as_long_as_it_does(metrics: Metrics, address
 def test_redis_commands_are_timed_and_its_own_words_kept(redis_address: str, metrics: Metrics) -> None:
     client = RedisClient(RedisSettings.from_url(redis_address, f"test-{uuid.uuid4().hex}"), metrics)
     client.call("GET", client.key("head"))
-    evicted: list[int] = []
+    monitor = RedisMonitor(metrics)
     for _ in range(2):
         info = client.get_info()
-        note_info(metrics, info, evicted)
+        monitor.take(info)
     client.close()
     assert measure_redis(info).used_bytes > 100_000
     actual = scrape(metrics)
@@ -113,14 +113,14 @@ def test_a_redis_that_is_away_is_an_error(metrics: Metrics) -> None:
 
 def test_dropped_keys_are_counted_from_the_first_look_on(metrics: Metrics) -> None:
     """What was dropped before this ledger began is no news, and a Redis that was restarted counts from 0."""
-    evicted: list[int] = []
+    monitor = RedisMonitor(metrics)
     for count in (100, 103, 2, 4):
-        note_info(metrics, {"evicted_keys": count}, evicted)
+        monitor.take({"evicted_keys": count})
     assert scrape(metrics)["flobc_redis_evicted_keys_total", ()] == 3 + 2
 
 
 def test_a_redis_that_cannot_write_says_so(metrics: Metrics) -> None:
-    note_info(metrics, {"aof_last_write_status": "err", "rdb_last_bgsave_status": "ok"}, [])
+    RedisMonitor(metrics).take({"aof_last_write_status": "err", "rdb_last_bgsave_status": "ok"})
     assert scrape(metrics)["flobc_redis_persistence_ok", ()] == 0
 
 

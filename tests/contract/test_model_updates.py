@@ -49,8 +49,7 @@ def update(chain: SteppedChain, addresses: list[str], folder: Path) -> list[tupl
     """Start a trainer, let it get the newest model, and stop it. Return what it fetched."""
     client = LedgerClient(addresses, timeouts=PATIENCE)
     fetched: list[tuple[str, int]] = []
-    updater = ModelUpdater(chain.genesis, client, SavedModelFiles(folder))
-    updater.on_fetch = lambda *what: fetched.append(what)
+    updater = ModelUpdater(chain.genesis, client, SavedModelFiles(folder), on_fetch=lambda *what: fetched.append(what))
     head = chain.headers[-1]
     np.testing.assert_array_equal(updater.get(head), chain.vectors[head.model])
     updater.save()

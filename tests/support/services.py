@@ -37,17 +37,19 @@ from flobc.preparation.data_shards import build_shards
 from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader, read_record
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.chain_metrics import StopHeight
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
-from flobc.runtime.log_start_position import Snapshots, Start, find_validator_start
+from flobc.runtime.health_issues import HealthIssues
+from flobc.runtime.log_start_position import Snapshots, find_validator_start
 from flobc.runtime.study_guard import ServiceChain
 from flobc_ledger.pruning import Pruner
-from flobc_ledger.recorder import Recorder
 from flobc_ledger.service import LedgerService
-from flobc_trainer.service import TrainerHost, TrainerService, follow_models, list_followed
+from flobc_trainer.monitors import TrainerMonitors
+from flobc_trainer.service import Pace, TrainerHost, follow_models, list_followed
 from flobc_trainer.update_spool import TrainerStorage, recall_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -92,22 +94,17 @@ class PausingStopHeight(StopHeight):
 
 
 class Service:
-    """One service's thread: ``build`` makes it on its loop, and returns what stops it."""
+    """One service's thread, which calls ``run`` with a new loop."""
 
-    def __init__(self, build: Callable[[EventLoop], Callable[[], None]], tracer: Tracer = NO_TRACES) -> None:
-        self.loop = EventLoop(prepare_worker)
-        self.loop.tracer = tracer
+    def __init__(self, run: Callable[[EventLoop], None], tracer: Tracer = NO_TRACES) -> None:
+        self.loop = EventLoop(prepare_worker, tracer=tracer)
         self.error: BaseException | None = None
-        self._thread = threading.Thread(target=self._run, args=(build,), daemon=True)
+        self._thread = threading.Thread(target=self._run, args=(run,), daemon=True)
         self._thread.start()
 
-    def _run(self, build: Callable[[EventLoop], Callable[[], None]]) -> None:
+    def _run(self, run: Callable[[EventLoop], None]) -> None:
         try:
-            stop = build(self.loop)
-            try:
-                self.loop.run()
-            finally:
-                stop()
+            run(self.loop)
         except BaseException as error:
             self.error = error
 
@@ -203,48 +200,50 @@ class ServiceSimulation:
             self.start_trainer(index)
 
     def start_validator(self, index: int) -> None:
-        """Start a validator, anew or with what it kept."""
-        made: list[ValidatorService] = []
+        """Start a validator with what it has stored, and wait until it has read the log."""
+        caught_up: list[ValidatorService] = []
 
-        def build(loop: EventLoop) -> Callable[[], None]:
-            models = FetchedModels(self._validator_models[index], self.fetch_model, loop.stopping)
-            payloads = self.validator_payloads[index]
-            reading = self.open_reading_stores(index)
-            reader = PayloadReader(self.genesis, [self.prepared.validators[index]], stores=reading)
-            engine = LearningEngine(
-                self.task, self.genesis, models, payloads.get, reader=reader, steps=self._validator_steps[index]
-            )
-            topics, snapshots = self.open_topics(), Snapshots(self.directory / f"snapshot-{index}", loop)
-            self.snapshots[index] = snapshots
-            snapshot = snapshots.load(build_initial_state(self.genesis).chain)
-            start = find_validator_start(
-                self.genesis, topics, snapshot, self.ask, self.prepared.validators[index].public_key
-            )
-            parts = ServiceParts(
-                self.chain,
-                self.prepared.validators[index],
-                LocalScorer(engine, self.shards.validators[index]),
-                payloads,
-                self.validator_seals[index],
-                engine,
-                topics,
-                snapshots,
-                start,
-                self.directory / f"round-{index}",
-                keep_payloads=self.keep_payloads,
-                rounds=self.rounds,
-                reading=reading,
-            )
-            service = ValidatorService(parts, loop)
+        def run(loop: EventLoop) -> None:
+            service = ValidatorService(self._build_validator_parts(index, loop), loop)
             service.limit_steps(build_step_coding(self.genesis).steps_per_model)
-            service.start(lambda: made.append(service))
-            return service.stop
+            service.run(on_caught_up=lambda: caught_up.append(service))
 
-        thread = Service(build, self.tracer)
-        wait_until(lambda: bool(made) or thread.error is not None, f"validator {index}'s start")
+        thread = Service(run, self.tracer)
+        wait_until(lambda: bool(caught_up) or thread.error is not None, f"validator {index}'s start")
         if thread.error is not None:
             raise thread.error
-        self.validators[index] = (thread, made[0])
+        self.validators[index] = (thread, caught_up[0])
+
+    def _build_validator_parts(self, index: int, loop: EventLoop) -> ServiceParts:
+        identity = self.prepared.validators[index]
+        models = FetchedModels(self._validator_models[index], self.fetch_model, loop.stopping)
+        payloads = self.validator_payloads[index]
+        reading = self.open_reading_stores(index)
+        reader = PayloadReader(self.genesis, [identity], stores=reading)
+        engine = LearningEngine(
+            self.task, self.genesis, models, payloads.get, reader=reader, steps=self._validator_steps[index]
+        )
+
+        topics = self.open_topics()
+        snapshots = Snapshots(self.directory / f"snapshot-{index}", loop)
+        self.snapshots[index] = snapshots
+        snapshot = snapshots.load(get_chain_id(self.genesis))
+
+        return ServiceParts(
+            chain=self.chain,
+            identity=identity,
+            scorer=LocalScorer(engine, self.shards.validators[index]),
+            payloads=payloads,
+            seals=self.validator_seals[index],
+            caches=engine,
+            topics=topics,
+            snapshots=snapshots,
+            start=find_validator_start(self.genesis, topics, snapshot, self.ask, identity.public_key),
+            round_path=self.directory / f"round-{index}",
+            keep_payloads=self.keep_payloads,
+            rounds=self.rounds,
+            reading=reading,
+        )
 
     def open_reading_stores(self, index: int) -> ReadingStores | None:
         """A validator's reading keys and secrets on disk, if updates are encrypted."""
@@ -258,20 +257,15 @@ class ServiceSimulation:
         self.validators.pop(index)[0].stop()
 
     def start_ledger(self) -> None:
-        def build(loop: EventLoop) -> Callable[[], None]:
+        def run(loop: EventLoop) -> None:
             stores = self.stores
-            recorder = Recorder(stores, self.open_models(), loop, lambda _: None)
             log = self.open_topics().log
-            history = Pruner(self.genesis, stores, log, self.ask, self.keep_blocks)
-            recorder.make_room = history.make_room
-            starts: list[Start] = []
-            if not loop.wait_for("The log", lambda: starts.append(history.find_start())):
-                return lambda: None  # stopped already
-            service = LedgerService(log, recorder, loop, history, starts[0])
-            service.start(lambda: None)
-            return service.stop
+            pruner = Pruner(self.genesis, stores, log, self.ask, self.keep_blocks)
+            start = loop.wait_for_result("The log", pruner.find_start)
+            if start is not None:
+                LedgerService(log, stores, self.open_models(), pruner, start, loop).run()
 
-        self.others.append(Service(build, self.tracer))
+        self.others.append(Service(run, self.tracer))
 
     def start_trainer(self, index: int) -> None:
         """Start a trainer, anew or with what it kept."""
@@ -284,45 +278,42 @@ class ServiceSimulation:
         self.joins[len(self.identities) - 1] = join
         self.start_trainer(len(self.identities) - 1)
 
-    def start_trainers(self, indices: Sequence[int], seed: int = 0, *, joint: bool = False) -> None:
-        """Start a process of these trainers; another ``seed`` lets them train otherwise than before."""
+    def start_trainers(self, indices: Sequence[int], seed: int = 0, *, batched: bool = False) -> None:
+        """Start a process of these trainers. With another ``seed``, their trainings differ from earlier ones."""
         ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.open_models(), self.steps)
+        specs = [
+            TrainerSpec(index, self.identities[index], self.trainer_shards[index], join=self.joins.get(index))
+            for index in indices
+        ]
 
-        def build(loop: EventLoop) -> Callable[[], None]:
-            keys = list_followed(
-                self.chain, [self.identities[index] for index in indices], [self.joins.get(index) for index in indices]
-            )
-            follower = LightFollower(self.genesis, ledger, loop.scheduler, keys)
-            updates, keeps = self.open_topics().updates, [self.open_storage(index) for index in indices]
-            if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
-                return ledger.close  # stopped already
-            updater = ModelUpdater(self.genesis, ledger)
-            models = follow_models(updater, follower, loop)
-            updater.on_fetch = lambda form, _: self.fetched.update([form])
+        def run(loop: EventLoop) -> None:
+            follower = LightFollower(self.genesis, ledger, loop.scheduler, list_followed(self.chain, specs))
+            updates = self.open_topics().updates
+            storages = [self.open_storage(index) for index in indices]
+            if not recall_headers([storage.signed for storage in storages], follower.state.chain, updates, loop):
+                return
+
+            monitors = TrainerMonitors(HealthIssues(loop.metrics), loop.scheduler)
+            updater = ModelUpdater(self.genesis, ledger, on_fetch=lambda form, _: self.fetched.update([form]))
+            models = follow_models(updater, follower, loop, monitors.on_fetch)
             engine = LearningEngine(self.task, self.genesis, models, lambda _: None)
-            learning = TrainerContext(engine, self.settings.seed + seed)
-            together = BatchedTraining(engine, loop.scheduler) if joint else None
-            host = TrainerHost(updates, follower, loop, together)
-            models.on_fetch = host.on_fetch
-            host.chain = self.chain
-            host.stop_height = PausingStopHeight(loop.metrics, self)
-            host.min_interval_ms = self.min_interval_ms
-            for index, keep in zip(indices, keeps, strict=True):
-                member = TrainerSpec(
-                    index, self.identities[index], self.trainer_shards[index], join=self.joins.get(index)
-                )
-                TrainerService(host, keep).start_node(learning, member)
-            host.start(repeats=self.repeats_updates)
+            host = TrainerHost(
+                self.chain,
+                TrainerContext(engine, self.settings.seed + seed),
+                updates,
+                follower,
+                loop,
+                pace=Pace(PausingStopHeight(loop.metrics, self), self.min_interval_ms, self.repeats_updates),
+                monitors=monitors,
+                batching=BatchedTraining(engine, loop.scheduler) if batched else None,
+            )
+
+            for spec, storage in zip(specs, storages, strict=True):
+                host.add_trainer(spec, storage)
             self.followers[indices[0]] = follower
+            host.run()
 
-            def stop() -> None:
-                host.stop()
-                ledger.close()
-                follower.stop(PATIENCE_S)
-
-            return stop
-
-        self.trainers[indices[0]] = Service(build, self.tracer)
+        self.trainers[indices[0]] = Service(run, self.tracer)
 
     def open_storage(self, index: int) -> TrainerStorage:
         """What a trainer keeps on disk."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
+from flobc.chain.annotations import Annotations
 from flobc.chain.offchain_metadata import load_sites_file
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.explorer.server import WebServer
@@ -12,28 +13,45 @@ from flobc.explorer.state import Explorer
 from flobc.runtime.disk_usage import DiskUsageMonitor
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import ExplorerSettings, split_addresses
-from flobc.runtime.study_guard import load_chain
+from flobc.runtime.study_guard import ServiceChain, load_chain
 
 logger = logging.getLogger(__name__)
 
 
 def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
-    """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
-    files = settings.get_web_files()
+    """Run an explorer until the loop stops.
+
+    Args:
+        settings: Where to find the chain and its ledgers, and where to serve the pages.
+        loop: The service's event loop. The web server and the chain's follower have threads of their own.
+
+    Raises:
+        FlobcError: After an error that a retry cannot fix.
+    """
+    https_files = settings.get_web_files()
     chain = load_chain(settings)
+    annotations = _build_annotations(chain, settings)
+
     reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
-    sites = () if settings.sites is None else load_sites_file(settings.sites)
-    annotations = replace(
-        chain.annotations,
-        sites=chain.annotations.sites or sites,
-        rounds=chain.limit_rounds(settings.rounds) or None,
-        experiment=settings.experiment,
-    )
-    server = WebServer(Explorer(reader, True, settings.data, loop.metrics, annotations), files)
+    explorer = Explorer(reader, is_trusted=True, directory=settings.data, meter=loop.metrics, annotations=annotations)
+    server = WebServer(explorer, https_files)
+
     try:
-        logger.info("serving the explorer on %s", server.start(settings.listen))
+        address = server.start(settings.listen)
+        logger.info("serving the explorer on %s", address)
         if settings.data is not None:
             DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
         loop.run()
     finally:
         server.stop()
+
+
+def _build_annotations(chain: ServiceChain, settings: ExplorerSettings) -> Annotations:
+    """Return what the pages show beside the blocks. A study's sites win over those in FLOBC_SITES."""
+    sites = () if settings.sites is None else load_sites_file(settings.sites)
+    return replace(
+        chain.annotations,
+        sites=chain.annotations.sites or sites,
+        rounds=chain.limit_rounds(settings.rounds) or None,
+        experiment=settings.experiment,
+    )

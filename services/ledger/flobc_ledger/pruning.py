@@ -39,8 +39,14 @@ logger = logging.getLogger(__name__)
 class Pruner:
     """Bounds the blocks in a ledger's stores and the records in the log.
 
-    ``keep_blocks`` is how many of the newest blocks are kept; 0 keeps all. ``find_start`` must run on the thread that
-    reads ``log``. Any thread may call the other methods.
+    ``find_start`` must run on the thread that reads ``log``. Any thread may call the other methods.
+
+    Args:
+        genesis: The chain, against which checkpoints are verified.
+        stores: The ledger's blocks, states and checkpoints.
+        log: The chain's log, whose old records are deleted with the old blocks.
+        ask: Returns a validator's newest checkpoint, or None.
+        keep_blocks: How many of the newest blocks to keep; 0 keeps all.
     """
 
     def __init__(self, genesis: Genesis, stores: LedgerStores, log: Topic, ask: Ask, keep_blocks: int = 0) -> None:
@@ -50,6 +56,7 @@ class Pruner:
         self._ask = ask
         self._keep_blocks = keep_blocks
         self._spacing = max(1, keep_blocks // STEPS) if keep_blocks else SPACING
+
         self._lock = threading.Lock()
         self._begun_s = time.monotonic()
         self._stored_s: dict[int, float] = {}
@@ -59,10 +66,13 @@ class Pruner:
 
         If the log no longer has the block after the store's newest one, the store begins again after the gap.
 
-        **Raises** TransientError, DataError.
+        Raises:
+            TransientError: If Redis or Kafka is unreachable, or no checkpoint within the log is available now.
+            DataError: If there is such a gap, but this ledger keeps all blocks.
         """
         blocks = self._stores.blocks
         self._place_checkpoints()
+
         start = find_start(self._genesis, self._log, self._find_own(blocks.height), self._ask)
         if start.state.height > blocks.height:
             self.skip_to(start.state.head.header)
@@ -71,7 +81,8 @@ class Pruner:
     def skip_to(self, head: Header) -> None:
         """Let the store begin again after ``head``, because the log lacks the blocks that lead there.
 
-        **Raises** DataError if that would delete blocks of a ledger that keeps all.
+        Raises:
+            DataError: If that would delete blocks of a ledger that keeps all.
         """
         blocks = self._stores.blocks
         if blocks.height and not self._keep_blocks:
@@ -79,6 +90,7 @@ class Pruner:
                 f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
                 "store from another ledger (flobc ops rebuild-ledger), or archive its blocks and wipe it."
             )
+
         logger.warning("The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height)
         self._drop_blocks(blocks.height + 1)
         for height in self._stores.checkpoints.list_heights():
@@ -95,6 +107,7 @@ class Pruner:
                 # A log loses its end, so the records before an intact checkpoint need not be read.
                 if stored is None or (is_intact and stored.log_id == self._log.topic_id):
                     continue
+
                 placed = place_in_log(stored, self._log)
                 is_intact = is_intact or placed is stored
                 if placed is None:
@@ -107,20 +120,27 @@ class Pruner:
         return height % self._spacing == 0
 
     def take(self, checkpoint: Checkpoint) -> None:
-        """Store a checkpoint, and delete what is older than ``keep_blocks``. **Raises** FlobcError."""
+        """Store a checkpoint, and delete what is older than ``keep_blocks``.
+
+        Raises:
+            FlobcError: If Redis or Kafka fails. The next checkpoint deletes what is left.
+        """
+        checkpoints = self._stores.checkpoints
         with self._lock, self._stores.in_order():
-            self._stores.checkpoints.put(checkpoint)
+            checkpoints.put(checkpoint)
             self._stored_s[checkpoint.height] = time.monotonic()
-            heights = self._stores.checkpoints.list_heights()
-            if not self._keep_blocks:
+            heights = checkpoints.list_heights()
+
+            if not self._keep_blocks:  # all blocks stay, so checkpoints only shorten a restart
                 for height in heights[:-2]:
-                    self._stores.checkpoints.drop(height)
+                    checkpoints.drop(height)
                     self._stored_s.pop(height, None)
                 return
+
             limit = checkpoint.height - self._keep_blocks
-            old = [height for height in heights if height <= limit and self._is_old(height)]
-            if old:
-                self._begin_at(old[-1])
+            expired = [height for height in heights if height <= limit and self._is_old(height)]
+            if expired:
+                self._begin_at(expired[-1])
 
     def make_room(self) -> bool:
         """Delete the oldest blocks because the store is full. Return False if no more may be deleted."""
@@ -128,6 +148,7 @@ class Pruner:
             heights = self._stores.checkpoints.list_heights() if self._keep_blocks else []
             if len(heights) < 2 or not self._is_old(heights[1]):
                 return False
+
             logger.warning("The store is full; deleting the blocks before %d.", heights[1])
             self._begin_at(heights[1])
             return True
@@ -153,10 +174,12 @@ class Pruner:
         checkpoint = self._stores.checkpoints.get(height)
         if checkpoint is None:  # another ledger has deleted it
             return
+
         for old in stores.checkpoints.list_heights():
             if old < height:
                 stores.checkpoints.drop(old)
                 self._stored_s.pop(old, None)
+
         self._drop_blocks(height)
         self._forget_records(checkpoint.offset)
 
@@ -182,6 +205,7 @@ class Pruner:
         if newest is None or newest.offset < offset:
             logger.warning("The log keeps its old records, because no validator has a newer checkpoint yet.")
             return
+
         try:
             self._log.forget({0: offset})
         except UsageError as error:
@@ -194,5 +218,10 @@ READERS_MARGIN = 2
 
 def get_readers_checkpoint(stores: LedgerStores) -> Checkpoint | None:
     """Return the checkpoint from which to read the chain, or None if the store has all blocks since the genesis."""
-    heights = stores.checkpoints.list_heights() if stores.blocks.first > 1 else []
-    return stores.checkpoints.get(heights[min(READERS_MARGIN, len(heights) - 1)]) if heights else None
+    if stores.blocks.first <= 1:
+        return None
+
+    heights = stores.checkpoints.list_heights()
+    if not heights:
+        return None
+    return stores.checkpoints.get(heights[min(READERS_MARGIN, len(heights) - 1)])

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from flobc.adapters.redis.client import RedisClient
@@ -31,9 +32,10 @@ logger = logging.getLogger(__name__)
 class Written:
     """The result of writing the waiting blocks to the store.
 
-    - ``count``: how many of these blocks are now stored.
-    - ``complete``: whether all of them are stored.
-    - ``behind``: whether the store has lost blocks that were recorded before.
+    Attributes:
+        count: How many of these blocks are now stored.
+        complete: Whether all of them are stored.
+        behind: Whether the store has lost blocks that were recorded before.
     """
 
     count: int = 0
@@ -60,124 +62,153 @@ class Recorder:
     blocks are written, so that trainers do not wait for them (``flobc/chain/model_history.py``).
 
     A ledger that reads the log from the beginning may be behind the store. It deletes no models until it has caught up.
-    ``on_behind`` is called if the store has lost recorded blocks. The caller must then add them again.
-    The height alone shows such a loss, because the head moves last, over the same connection as all that it needs.
 
     If the store is full, the recorder deletes older models and steps to make room for new blocks. When only the newest
-    model is left, it calls ``make_room``, which may delete old blocks and returns whether it did. If it did not, blocks
-    and trainers wait until the store gets more memory. Nothing is lost, and the log reports the cause.
+    model is left, old blocks are deleted. If none may be, blocks and trainers wait until the store gets more memory.
+    Nothing is lost, and the log reports the cause.
+
+    Args:
+        stores: Receive the blocks and their states.
+        models: Fetches and stores their steps and models.
+        loop: Runs the public methods and ``on_recorded`` and ``on_behind``. Its workers write.
+        on_recorded: Called with the height of each block when it is stored.
+        on_behind: Called if the store has lost recorded blocks. The caller must then add them again. The height alone
+            shows such a loss, because the head moves last, over the same connection as all that it needs.
+        skip_to: Lets the store begin again after a header, if it lacks the parent of a new log's first block.
+        drop_old_blocks: May delete old blocks from a full store, and returns whether it did.
     """
 
     def __init__(
-        self, stores: LedgerStores, models: ModelHistory, loop: EventLoop, on_recorded: Callable[[int], None]
+        self,
+        stores: LedgerStores,
+        models: ModelHistory,
+        loop: EventLoop,
+        on_recorded: Callable[[int], None],
+        *,
+        on_behind: Callable[[], None] = lambda: None,
+        skip_to: Callable[[Header], None] = lambda _: None,
+        drop_old_blocks: Callable[[], bool] = lambda: False,
     ) -> None:
         self._stores = stores
         self._models = models
         self._loop = loop
         self._on_recorded = on_recorded
-        self.on_behind: Callable[[], None] = lambda: None
-        self.skip_to: Callable[[Header], None] = lambda _: None
-        self.make_room: Callable[[], bool] = lambda: False
-        self._grow_ms = 0
+        self._on_behind = on_behind
+        self._skip_to = skip_to
+        self._drop_old_blocks = drop_old_blocks
+
+        self._recorded_height = 0
+        self._waiting: deque[_Waiting] = deque()
+        self._last_header: Header | None = None  # of the block recorded last, while it may still need a snapshot
+
+        self._is_writing = False
+        self._awaits_retry = False
+        self._next_growth_ms = 0
         self._logged: set[str] = set()
-        self._is_busy = False
-        self._is_waiting = False
         self._fetching: threading.Thread | None = None
+
         loop.metrics.add("flobc_job_failures_total", 0, work="record")  # an alert watches its increase
-        self._forget()
 
     def start(self) -> None:
         """Write the first model, then check regularly that the store still has all recorded blocks."""
-        self.go_on()
+        self._write_waiting()
         self._loop.scheduler.call_later(WATCH_MS, self.start)
 
-    def remember(self, height: int) -> None:
-        """Continue after ``height``. Blocks up to that height are already stored."""
-        self._recorded = height
+    def continue_after(self, height: int) -> None:
+        """Note that the blocks up to ``height`` are already stored."""
+        self._recorded_height = height
 
     def add(
         self, block: Block, state: bytes, on_recorded: Callable[[], None] = lambda: None, parent: Header | None = None
     ) -> None:
-        """Add the next certified block, and the encoded core state to which it commits.
+        """Add the next certified block.
 
-        ``on_recorded`` is called when the block is stored. ``parent`` is given for the first block of a new log. If the
-        store lacks that parent, ``skip_to`` is called with it.
+        Args:
+            block: The block, whose parent was added or stored before.
+            state: The encoded core state to which it commits.
+            on_recorded: Called when this block is stored.
+            parent: Its parent's header, only if it is the first block of a new log (CHAIN-21).
         """
         self._waiting.append(_Waiting(block, state, on_recorded, parent))
-        self.go_on()
+        self._write_waiting()
 
-    def go_on(self) -> None:
-        """Write the waiting blocks on a worker."""
-        if self._is_busy or self._is_waiting:
+    def _write_waiting(self) -> None:
+        """Write the waiting blocks on a worker, unless one is writing or a retry is scheduled."""
+        if self._is_writing or self._awaits_retry:
             return
-        self._is_busy = True
-        batch = tuple(self._waiting)
-        recorded = self._recorded
-        untidy = self._untidy
-        self._loop.scheduler.submit("record", lambda: self._write_timed(batch, untidy, recorded), 0, self._finish)
 
-    def _try_again(self) -> None:
-        """Retry after a delay. Until then, ``go_on`` starts no write."""
-        self._is_waiting = True
+        self._is_writing = True
+        write = partial(self._write_timed, tuple(self._waiting), self._last_header, self._recorded_height)
+        self._loop.scheduler.submit("record", write, 0, self._on_written)
 
-        def wake() -> None:
-            self._is_waiting = False
-            self.go_on()
+    def _retry_later(self) -> None:
+        self._awaits_retry = True
 
-        self._loop.scheduler.call_later(RETRY_MS, wake)
+        def retry() -> None:
+            self._awaits_retry = False
+            self._write_waiting()
 
-    def _forget(self) -> None:
-        self._recorded = 0
-        self._waiting: deque[_Waiting] = deque()
-        self._untidy: Header | None = None
+        self._loop.scheduler.call_later(RETRY_MS, retry)
 
-    def _finish(self, outcome: Written) -> None:
-        self._is_busy = False
+    def _on_written(self, outcome: Written) -> None:
+        self._is_writing = False
         if outcome.complete:
-            self._untidy = None
+            self._last_header = None
+
         for _ in range(outcome.count):
             item = self._waiting.popleft()
-            self._recorded = item.block.height
-            self._untidy = item.block.header
+            self._recorded_height = item.block.height
+            self._last_header = item.block.header
             self._loop.metrics.add("flobc_blocks_recorded_total")
             self._on_recorded(item.block.height)
             item.on_recorded()
+
         if outcome.behind:
             logger.warning("the store has lost blocks; recording all blocks again from the log")
-            self._forget()
-            self.on_behind()
+            self._recorded_height = 0
+            self._waiting.clear()
+            self._last_header = None
+            self._on_behind()
         elif not outcome.complete:
-            self._try_again()
+            self._retry_later()
         else:
             self._logged.clear()
-            models = self._models
-            if models.interval < models.longest_interval and self._loop.scheduler.now_ms >= self._grow_ms:
-                models.interval = min(2 * models.interval, models.longest_interval)
-                self._grow_ms = self._loop.scheduler.now_ms + GROW_MS
-            if self._waiting or self._untidy is not None:
-                self.go_on()
+            self._grow_interval()
+            if self._waiting or self._last_header is not None:
+                self._write_waiting()
 
-    def _write_timed(self, batch: tuple[_Waiting, ...], untidy: Header | None, recorded: int) -> Written:
+    def _grow_interval(self) -> None:
+        """Keep twice as many steps again, if the store has not been full for a while."""
+        models = self._models
+        now_ms = self._loop.scheduler.now_ms
+        if models.interval < models.longest_interval and now_ms >= self._next_growth_ms:
+            models.interval = min(2 * models.interval, models.longest_interval)
+            self._next_growth_ms = now_ms + GROW_MS
+
+    def _write_timed(self, batch: tuple[_Waiting, ...], last_header: Header | None, recorded_height: int) -> Written:
         start_s = time.monotonic()
         with self._stores.in_order():
-            outcome = self._write(batch, untidy, recorded)
+            outcome = self._write(batch, last_header, recorded_height)
+
         if outcome.complete:
             self._loop.metrics.observe("flobc_job_seconds", time.monotonic() - start_s, work="record")
         return outcome
 
-    def _write(self, batch: tuple[_Waiting, ...], untidy: Header | None, recorded: int) -> Written:
-        """Write the blocks of ``batch``. ``untidy`` is the block recorded last, if it may still need a snapshot."""
+    def _write(self, batch: tuple[_Waiting, ...], last_header: Header | None, recorded_height: int) -> Written:
+        """Take the snapshot of the block recorded last if it needs one, and write the blocks of ``batch``."""
         written = 0
         try:
-            height = self._stores.blocks.height
-            if height < recorded:
+            stored_height = self._stores.blocks.height
+            if stored_height < recorded_height:
                 return Written(behind=True)
-            if (batch or not recorded) and not self._models.has_first():
+            if (batch or not recorded_height) and not self._models.has_first():
                 raise TransientError("no validator has the chain's first model now", RETRY_MS / 1000)
-            if untidy is not None and untidy.height >= height:
-                self._take_snapshot(untidy, is_required=not batch)
+
+            if last_header is not None and last_header.height >= stored_height:
+                self._take_snapshot(last_header, is_required=not batch)
+
             for item in batch:
-                if not self._write_block(item, batch[-1].block.header, height):
+                if not self._write_block(item, batch[-1].block.header, stored_height):
                     return Written(written, behind=True)
                 written += 1
         except FlobcError as error:
@@ -186,23 +217,30 @@ class Recorder:
                 self._make_room()
             self._loop.metrics.add("flobc_job_failures_total", work="record")
             return Written(written)
+
         return Written(written, complete=True)
 
-    def _write_block(self, item: _Waiting, newest: Header, stored: int) -> bool:
-        """Write a block, unless the store had it at the height ``stored``. Return False if it lacks the parent."""
+    def _write_block(self, item: _Waiting, newest: Header, stored_height: int) -> bool:
+        """Write a block, unless the store had it at ``stored_height``. Return False if the store lacks its parent."""
         blocks = self._stores.blocks
         header = item.block.header
         if item.parent is not None and item.parent.height > blocks.height:
-            self.skip_to(item.parent)
-        if header.height >= stored and header.height > newest.height - self._models.interval:
-            self._models.add(header)
-        if header.height >= stored and header.model == newest.model:
-            self._models.require(header)
-        if header.height <= stored:
+            self._skip_to(item.parent)
+
+        # This includes the store's newest block, whose model the store may have lost.
+        if header.height >= stored_height:
+            if header.height > newest.height - self._models.interval:
+                self._models.add(header)
+            if header.model == newest.model:
+                self._models.require(header)
+        if header.height <= stored_height:
             return True
+
         self._models.compare(item.block.certified_header)
         self._stores.states.put(header.state, item.state)
-        return blocks.append(item.block) or blocks.height >= header.height
+        if blocks.append(item.block):
+            return True
+        return blocks.height >= header.height  # another ledger may have been first
 
     def _take_snapshot(self, header: Header, *, is_required: bool) -> None:
         """Take a snapshot if one is due. If newer blocks wait, validators may no longer have this block's model."""
@@ -212,7 +250,9 @@ class Recorder:
             if is_required or isinstance(error, StoreFullError):
                 raise
             return
-        if is_taken and not (self._fetching is not None and self._fetching.is_alive()):
+
+        is_fetching = self._fetching is not None and self._fetching.is_alive()
+        if is_taken and not is_fetching:
             # On its own thread, because these vectors take as long as many steps, and no block needs them.
             self._fetching = threading.Thread(target=self._fetch_state, args=(header,), name="flobc-state", daemon=True)
             self._fetching.start()
@@ -231,44 +271,54 @@ class Recorder:
 
     def _make_room(self) -> None:
         """Delete older models and steps, or old blocks if only one model is left."""
-        self._grow_ms = self._loop.scheduler.now_ms + GROW_MS
+        self._next_growth_ms = self._loop.scheduler.now_ms + GROW_MS
+
         interval = self._models.interval
         with suppress(TransientError):
             self._models.make_room()
         if self._models.interval < interval:
             logger.warning("The store is full; from now on it keeps only the newest %d models.", self._models.interval)
             return
+
         with suppress(TransientError):
-            if self.make_room():
+            if self._drop_old_blocks():
                 return
-        full = (
+
+        self._log_once(
+            logging.ERROR,
             "The store is full, although it keeps only one model. Blocks and trainers wait until Redis gets more "
-            "memory."
+            "memory.",
         )
-        self._log_once(logging.ERROR, full)
 
 
-def watch_redis(redis: RedisClient, loop: EventLoop) -> None:
-    """Poll Redis's own statistics on a worker, one request at a time."""
-    evicted: list[int] = []
+class RedisMonitor:
+    """Turns Redis's own statistics into metrics."""
 
-    def look() -> None:
-        try:
-            note_info(loop.metrics, redis.get_info(), evicted)
-        except FlobcError as error:
-            logger.debug("Redis did not answer INFO: %s", error)
-            loop.metrics.set("flobc_redis_up", 0)
+    def __init__(self, meter: Meter) -> None:
+        self._meter = meter
+        self._evicted_keys: int | None = None
 
-    loop.repeat(look)
+    def watch(self, redis: RedisClient, loop: EventLoop) -> None:
+        """Poll the statistics on a worker, one request at a time."""
 
+        def poll() -> None:
+            try:
+                self.take(redis.get_info())
+            except FlobcError as error:
+                logger.debug("Redis did not answer INFO: %s", error)
+                self._meter.set("flobc_redis_up", 0)
 
-def note_info(meter: Meter, info: dict[str, Any], evicted: list[int]) -> None:
-    """Set metrics from ``info``, Redis's answer to INFO. ``evicted`` contains the last count of evicted keys."""
-    meter.set("flobc_redis_up", 1)
-    meter.set("flobc_redis_clients", int(info.get("connected_clients", 0)))
-    kept = all(info.get(name, "ok") == "ok" for name in ("aof_last_write_status", "rdb_last_bgsave_status"))
-    meter.set("flobc_redis_persistence_ok", kept)
-    count = int(info.get("evicted_keys", 0))
-    # ignore evictions before this ledger's first poll; a restarted Redis counts from 0 again
-    meter.add("flobc_redis_evicted_keys_total", count - evicted.pop() if evicted and count >= evicted[0] else 0)
-    evicted[:] = [count]
+        loop.repeat(poll)
+
+    def take(self, info: dict[str, Any]) -> None:
+        """Set the metrics from Redis's answer to INFO."""
+        is_saved = all(info.get(name, "ok") == "ok" for name in ("aof_last_write_status", "rdb_last_bgsave_status"))
+        self._meter.set("flobc_redis_up", 1)
+        self._meter.set("flobc_redis_clients", int(info.get("connected_clients", 0)))
+        self._meter.set("flobc_redis_persistence_ok", is_saved)
+
+        # Evictions before this ledger's first poll are ignored, and a restarted Redis counts from 0 again.
+        evicted_keys = int(info.get("evicted_keys", 0))
+        increase = 0 if self._evicted_keys is None else max(0, evicted_keys - self._evicted_keys)
+        self._meter.add("flobc_redis_evicted_keys_total", increase)
+        self._evicted_keys = evicted_keys

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
-from flobc.adapters.kafka import list_volumes
+from flobc.adapters.kafka import KafkaSettings, list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
@@ -41,10 +42,11 @@ from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc_ledger.pruning import Pruner, get_readers_checkpoint
-from flobc_ledger.recorder import Recorder, watch_redis
+from flobc_ledger.recorder import Recorder, RedisMonitor
 from flobc_ledger.tracing import LedgerTraces
 
 STOP_S = 2.0
+SERVER_STOP_S = 1.0
 MEASURE_S = 2.0
 """How long the ledger waits for Kafka's free space. A stopping ledger waits for this too."""
 
@@ -52,70 +54,65 @@ logger = logging.getLogger(__name__)
 
 
 def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
-    """Run a ledger until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    """Run a ledger until the loop stops.
+
+    Args:
+        settings: Where to find the chain, Kafka, Redis and the validators, and how many blocks to keep.
+        loop: The service's event loop. It may also stop while the service waits for Redis or Kafka.
+
+    Raises:
+        FlobcError: After an error that a retry cannot fix.
+    """
     chain = load_chain(settings)
     genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
-    redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
-    stores = build_stores(redis, genesis)
     announce_chain(loop.metrics, genesis, 0)
     settings.data.mkdir(parents=True, exist_ok=True)
-    capacity = DiskUsageMonitor(loop.metrics, settings.data)
-    kafka = settings.build_kafka("ledger")
+    store_usage = DiskUsageMonitor(loop.metrics, settings.data)
 
-    peers = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
-    models = ModelHistory(genesis, stores, peers, on_fetch=count_fetched(loop.metrics))
-    notices = CurrentNotices()
-    server = _build_server(chain, stores, models, notices, settings, loop)
-    server.set_serving(False)
-    log = None
-    try:
-        logger.info("serving the chain on %s", server.start(settings.listen))
+    kafka = settings.build_kafka("ledger")
+    redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
+    stores = build_stores(redis, genesis)
+
+    with ExitStack() as stack:
+        validators = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
+        stack.callback(validators.close)
+        models = ModelHistory(genesis, stores, validators, on_fetch=count_fetched(loop.metrics))
+
+        # The server starts before Redis and Kafka answer, and reports that it is not ready.
+        notices = CurrentNotices()
+        server = _build_server(chain, stores, models, notices, settings, loop)
+        stack.callback(server.stop, SERVER_STOP_S)
+        address = server.start(settings.listen)
+        logger.info("serving the chain on %s", address)
+
         if not loop.wait_for("Redis", lambda: _check_redis(redis, loop)):
             return
         log = open_log(kafka, genesis, loop)
         if log is None:
             return
+        stack.callback(log.close, STOP_S)
 
-        def ask() -> Checkpoint | None:
-            checkpoint = peers.get_checkpoint()
-            peers.distrust()  # ask another validator next time, because this one may lie
-            return checkpoint
+        pruner = Pruner(genesis, stores, log, partial(_ask_for_checkpoint, validators), settings.keep_blocks)
+        start = loop.wait_for_result("The log", pruner.find_start)
+        if start is None:
+            return
 
-        history = Pruner(genesis, stores, log, ask, settings.keep_blocks)
-        checkpoint: list[Start] = []
-        if loop.wait_for("The log", lambda: checkpoint.append(history.find_start())):
-            watch_redis(redis, loop)
-            hasty = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
-            capacity.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(hasty))
-            recorder = Recorder(stores, models, loop, server.notify)
-            recorder.skip_to = history.skip_to
-            recorder.make_room = history.make_room
-            loop.on_stop.append(peers.close)
-            service = LedgerService(
-                log, recorder, loop, history, checkpoint[0], annotations=chain.annotations, notices=notices
-            )
-            service.on_step_locked = models.prefetch_step
-            _serve(service, server, loop)
-    finally:
-        server.stop(1.0)
-        peers.close()
-        if log is not None:
-            log.close(STOP_S)
-
-
-def _serve(service: LedgerService, server: LedgerServer, loop: EventLoop) -> None:
-    """Run the service until the loop stops. It is ready when it has read the log."""
-
-    def have_caught_up() -> None:
-        server.set_serving(True)
-        loop.metrics.set("flobc_ready", 1)
-
-    service.start(have_caught_up)
-    try:
-        loop.run()
-    finally:
-        service.stop()
+        _watch_stores(store_usage, redis, kafka, loop)
+        service = LedgerService(
+            log,
+            stores,
+            models,
+            pruner,
+            start,
+            loop,
+            annotations=chain.annotations,
+            notices=notices,
+            on_step_locked=models.prefetch_step,
+            on_recorded=server.notify,
+            on_caught_up=partial(_report_ready, server, loop),
+        )
+        service.run(on_stop=validators.close)  # a worker may be waiting for a validator
 
 
 def _build_server(
@@ -126,20 +123,28 @@ def _build_server(
     settings: LedgerSettings,
     loop: EventLoop,
 ) -> LedgerServer:
-    return LedgerServer(
+    """Return the ledger's gRPC server. It reports that it is not ready."""
+    server = LedgerServer(
         chain.genesis,
         stores.blocks,
         stores.states,
         models,
-        settings.build_tls(),
-        loop.metrics,
-        loop.tracer,
-        partial(get_readers_checkpoint, stores),
+        tls=settings.build_tls(),
+        meter=loop.metrics,
+        tracer=loop.tracer,
+        get_checkpoint=partial(get_readers_checkpoint, stores),
         steps=stores.steps,
         get_best=stores.index.get_best,
         study=chain.proof,
         get_notices=notices.get,
     )
+    server.set_serving(False)
+    return server
+
+
+def _report_ready(server: LedgerServer, loop: EventLoop) -> None:
+    server.set_serving(True)
+    loop.metrics.set("flobc_ready", 1)
 
 
 def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
@@ -148,148 +153,212 @@ def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
     loop.metrics.set("flobc_redis_up", 1)
 
 
-class LedgerService:
-    """Follows the log from ``found`` on, and passes certified blocks to the recorder. Its methods run on the loop.
+def _ask_for_checkpoint(validators: BlobClient) -> Checkpoint | None:
+    checkpoint = validators.get_checkpoint()
+    validators.distrust()  # ask another validator next time, because this one may lie
+    return checkpoint
 
-    ``on_step_locked`` is called with the digest of a live round's step when a quorum has computed it (ROUND-14). So the
-    step can travel while the seals do. A single ready is not enough, because its sender could then steer the ledger to
-    itself and keep it waiting.
+
+def _watch_stores(store_usage: DiskUsageMonitor, redis: RedisClient, kafka: KafkaSettings, loop: EventLoop) -> None:
+    """Poll Redis's statistics, and how full the disk, Redis and Kafka's volumes are."""
+    RedisMonitor(loop.metrics).watch(redis, loop)
+
+    with_short_timeouts = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
+    store_usage.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(with_short_timeouts))
+
+
+class LedgerService:
+    """Follows the log, and passes certified blocks to a ``Recorder``. Its methods run on the loop.
+
+    Args:
+        log: The chain's log. The caller closes it.
+        stores: Receive the blocks and their states.
+        models: Fetches and stores the steps and models of the blocks.
+        pruner: Stores checkpoints, deletes old blocks, and finds a new start if the stores lose blocks.
+        start: Where to start in the log. The stores must have all blocks up to there.
+        loop: The service's event loop.
+        annotations: Names and sites for messages.
+        notices: Receives the notices about trainers after each block.
+        on_step_locked: Called with the digest of a live round's step when a quorum has computed it (ROUND-14). So the
+            step can travel while the seals do. A single ready is not enough, because its sender could then steer the
+            ledger to itself and keep it waiting.
+        on_recorded: Called with the height of each block when it is stored.
+        on_caught_up: Called once, when all records that the log had at the start have been read.
     """
 
     def __init__(
         self,
         log: Topic,
-        recorder: Recorder,
-        loop: EventLoop,
-        history: Pruner,
+        stores: LedgerStores,
+        models: ModelHistory,
+        pruner: Pruner,
         start: Start,
+        loop: EventLoop,
         *,
         annotations: Annotations = NO_ANNOTATIONS,
         notices: CurrentNotices | None = None,
+        on_step_locked: Callable[[bytes], None] = lambda _: None,
+        on_recorded: Callable[[int], None] = lambda _: None,
+        on_caught_up: Callable[[], None] = lambda: None,
     ) -> None:
-        self._recorder = recorder
-        self._recorder.on_behind = self._start_again
-        self._recorder.remember(start.state.height)
-        self._history = history
-        self._scheduler = loop.scheduler
-        self._start = start
-        self._follower = LiveFollower(log, self._start.state, loop.scheduler, self._start.offset)
-        self._topic = log
+        self._log = log
         self._log_id = log.topic_id
-        self._is_proved = False
+        self._pruner = pruner
+        self._loop = loop
+        self._on_step_locked = on_step_locked
+        self._on_caught_up = on_caught_up
+
+        self._start = start
+        self._is_start_proved = False
+        self._is_caught_up = False
         self._checkpoints = CheckpointKeeper(self._log_id)
-        self._follower.subscribe(on_record=lambda step: self._checkpoints.take(step, self._follower.offset))
-        self.on_step_locked: Callable[[bytes], None] = lambda _: None
-        self._follower.subscribe(on_record=self._on_record)
-        self._follower.subscribe(on_closed=self._on_closed)
-        self._follower.subscribe(on_commit=self._on_commit)
-        self._follower.subscribe(on_recovery=self._on_recovery)
-        self._before_recovery: Header | None = None
-        self._log = TopicReader(
+        self._closed_state = encode(start.state.core)
+        self._head_before_recovery: Header | None = None
+
+        self._recorder = Recorder(
+            stores,
+            models,
+            loop,
+            on_recorded,
+            on_behind=self._start_again,
+            skip_to=pruner.skip_to,
+            drop_old_blocks=pruner.make_room,
+        )
+        self._recorder.continue_after(start.state.height)
+        self._chain_metrics = ChainMetrics(loop.metrics, start.state, annotations, notices)
+        self._traces = LedgerTraces(loop.tracer)
+
+        self._follower = LiveFollower(log, start.state, loop.scheduler, start.offset)
+        self._follower.subscribe(
+            on_record=self._on_record,
+            on_refused=self._chain_metrics.on_refused,
+            on_commit=self._on_commit,
+            on_recovery=self._on_recovery,
+            on_closed=self._on_closed,
+        )
+
+        self._reader = TopicReader(
             log, loop.scheduler, self._on_log, loop.fail, lambda: compute_log_pause_s(self._follower.state)
         )
-        loop.watchdog.watch("The reader of the log", self._log.get_progress)
-        self._progress = ChainMetrics(loop.metrics, self._start.state, annotations, notices)
-        self._traces = LedgerTraces(loop.tracer)
-        self._follower.subscribe(on_record=self._progress.on_record)
-        self._follower.subscribe(on_refused=self._progress.on_refused)
-        self._closed_state = encode(self._start.state.core)
-        self._on_caught_up: Callable[[], None] | None = None
+        loop.watchdog.watch("The reader of the log", self._reader.get_progress)
 
-    def start(self, on_caught_up: Callable[[], None]) -> None:
-        """Start to read the log. Call ``on_caught_up`` when all records that exist now have been read."""
-        self._on_caught_up = on_caught_up
+    def run(self, *, on_stop: Callable[[], None] = lambda: None) -> None:
+        """Read the log and record its blocks until the loop stops.
+
+        Args:
+            on_stop: Releases blocked workers when the loop has ended.
+
+        Raises:
+            FlobcError: After an error that a retry cannot fix.
+        """
         self._recorder.start()
-        self._log.start({0: self._start.offset}, self._on_ends)
-
-    def stop(self) -> None:
-        """Stop reading."""
-        self._log.stop(STOP_S)
+        self._reader.start({0: self._start.offset}, self._on_ends)
+        try:
+            self._loop.run(on_stop=on_stop)
+        finally:
+            self._reader.stop(STOP_S)
 
     def _start_again(self) -> None:
         """Read the log again from an earlier checkpoint, because the store has lost blocks."""
 
         def seek() -> Mapping[int, int]:
-            start = self._history.find_start()
-            ends = self._topic.ends()
-            self._scheduler.post(lambda: self._begin(start, ends))
+            start = self._pruner.find_start()
+            ends = self._log.ends()
+            self._loop.scheduler.post(lambda: self._reset(start, ends))
             return {0: start.offset}
 
-        self._log.rewind(seek)
+        self._reader.rewind(seek)
 
-    def _begin(self, start: Start, ends: Mapping[int, int]) -> None:
+    def _reset(self, start: Start, ends: Mapping[int, int]) -> None:
         self._start = start
-        self._is_proved = False
-        self._follower.start_again(start.state, start.offset)
-        self._follower.expect(ends)
+        self._is_start_proved = False
         self._checkpoints = CheckpointKeeper(self._log_id)
         self._closed_state = encode(start.state.core)
-        self._recorder.remember(start.state.height)
+
+        self._follower.start_again(start.state, start.offset)
+        self._follower.expect(ends)
+        self._recorder.continue_after(start.state.height)
 
     def _on_ends(self, ends: Mapping[int, int]) -> None:
         self._follower.expect(ends)
-        self._on_log([])
+        self._on_log([])  # if the log has no new record, the ledger has caught up already
 
     def _on_log(self, entries: list[Entry]) -> None:
-        if self._on_caught_up is None:
+        if self._is_caught_up:
             self._traces.take(entries)
         self._follower.take(entries)
-        if not self._is_proved and self._follower.caught_up:
+        if not self._follower.caught_up:
+            return
+
+        if not self._is_start_proved:
             self._start.require_proof(self._follower.state)
-            self._is_proved = True
+            self._is_start_proved = True
             if self._start.given is not None:  # readers need it at once
                 self._submit_checkpoint(self._start.given)
-        if self._on_caught_up is not None and self._follower.caught_up:
-            self._progress.start_counting()
+
+        if not self._is_caught_up:
+            self._is_caught_up = True
+            self._chain_metrics.start_counting()
             self._on_caught_up()
-            self._on_caught_up = None
 
     def _on_record(self, step: Step) -> None:
-        before, after = step.before.closed, step.after.closed
-        if not self._progress.live or before is None or before.locked is not None or after is None:
+        self._checkpoints.take(step, self._follower.offset)
+        if self._is_caught_up:
+            self._announce_locked_step(step)
+        self._chain_metrics.on_record(step)
+
+    def _announce_locked_step(self, step: Step) -> None:
+        """Call ``on_step_locked`` if this record has completed the quorum of readys for a result with a step."""
+        before = step.before.closed
+        after = step.after.closed
+        was_unlocked = before is not None and before.locked is None
+        if not was_unlocked or after is None or after.locked is None:
             return
-        if after.locked is not None and after.locked.result.model_step is not None:
+
+        model_step = after.locked.result.model_step
+        if model_step is not None:
             with within(self._traces.readys.get(after.height)):
-                self.on_step_locked(after.locked.result.model_step)
+                self._on_step_locked(model_step)
 
     def _on_recovery(self, state: ChainState) -> None:
         logger.warning("the log begins again with block %d, because Kafka has lost earlier records", state.height + 1)
-        self._before_recovery = state.head.header
+        self._head_before_recovery = state.head.header
 
     def _on_closed(self, state: ChainState) -> None:
-        """Encode the core state when a round is closed.
-
-        The round's block commits to this state, and later records change it.
-        """
+        """Encode the core state now: the closed round's block commits to it, and later records change it."""
         self._closed_state = encode(state.core)
 
     def _on_commit(self, state: ChainState) -> None:
-        head = state.head_digest.hex()[:SHOWN_DIGITS]
-        span = self._traces.start_record(state.head) if self._on_caught_up is None else NO_SPAN
-        linked = list_trace_ids(self._traces.updates.list_accepted(state.head))
+        block = state.head
+        span = self._traces.start_record(block) if self._is_caught_up else NO_SPAN
+        linked = list_trace_ids(self._traces.updates.list_accepted(block))
         extra = {"height": state.height, "trace": span.trace, "linked_trace_ids": linked}
-        logger.info("block %d is certified, head %s", state.height, head, extra=extra)
-        checkpoint = self._checkpoints.newest
-        before = self._before_recovery
-        parent = before if before is not None and before.height + 1 == state.height else None
-        with within(span.trace):
-            self._recorder.add(state.head, self._closed_state, lambda: self._end(checkpoint, span), parent)
+        logger.info("block %d is certified, head %s", state.height, state.head_digest.hex()[:SHOWN_DIGITS], extra=extra)
 
-    def _end(self, checkpoint: Checkpoint | None, span: Span) -> None:
-        """Call this when the store contains every block up to the checkpoint's."""
+        on_recorded = partial(self._finish_block, self._checkpoints.newest, span)
+        parent = self._head_before_recovery if self._begins_new_log(state.height) else None
+        with within(span.trace):
+            self._recorder.add(block, self._closed_state, on_recorded, parent)
+
+    def _begins_new_log(self, height: int) -> bool:
+        """Return whether the block at this height is the first one after Kafka lost the log (CHAIN-21)."""
+        return self._head_before_recovery is not None and self._head_before_recovery.height + 1 == height
+
+    def _finish_block(self, checkpoint: Checkpoint | None, span: Span) -> None:
+        """Store a block's checkpoint if one is due. The store now has every block up to this one."""
         span.end()
         if checkpoint is None:
             return
+
         # If the store begins with the first block of a new log, readers need its checkpoint.
-        is_first = self._before_recovery is not None and self._before_recovery.height + 1 == checkpoint.height
-        if is_first or self._history.wants(checkpoint.height):
+        if self._begins_new_log(checkpoint.height) or self._pruner.wants(checkpoint.height):
             self._submit_checkpoint(checkpoint)
 
     def _submit_checkpoint(self, checkpoint: Checkpoint) -> None:
-        self._scheduler.submit("history", lambda: self._keep(checkpoint), 0, lambda _: None)
+        def store() -> None:
+            try:
+                self._pruner.take(checkpoint)
+            except FlobcError as error:
+                logger.warning("Old blocks are not deleted yet: %s", error)
 
-    def _keep(self, checkpoint: Checkpoint) -> None:
-        try:
-            self._history.take(checkpoint)
-        except FlobcError as error:
-            logger.warning("Old blocks are not deleted yet: %s", error)
+        self._loop.scheduler.submit("history", store, 0, lambda _: None)

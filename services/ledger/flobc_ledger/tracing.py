@@ -31,8 +31,10 @@ class LedgerTraces:
         The records may be invalid, because the chain validates them later.
         """
         for entry in entries:
-            if not entry.traces or entry.value[:1] not in (bytes([VOTES]), bytes([READY]), bytes([SEAL])):
+            is_traced_type = bool(entry.value) and entry.value[0] in (VOTES, READY, SEAL)
+            if not entry.traces or not is_traced_type:
                 continue
+
             message = read_record(entry.value)
             if isinstance(message, VoteBatch):
                 for header, trace in zip(message.headers, entry.traces, strict=False):
@@ -44,6 +46,5 @@ class LedgerTraces:
 
     def start_record(self, block: Block) -> Span:
         """Start the span of a block that will be recorded."""
-        return self._tracer.start(
-            "record", self._seals.get(block.height), self.updates.list_accepted(block), height=block.height
-        )
+        parent = self._seals.get(block.height)
+        return self._tracer.start("record", parent, links=self.updates.list_accepted(block), height=block.height)

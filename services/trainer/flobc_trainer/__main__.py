@@ -12,7 +12,7 @@ with exiting_without(PROGRAM, "services"):
     from flobc.runtime.event_loop import EventLoop
     from flobc.runtime.main import run_service
     from flobc.runtime.settings import TrainerSettings
-    from flobc.runtime.tracing import traced
+    from flobc.runtime.tracing import open_service_tracer
     from flobc_trainer.service import run_trainer
 
 DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed updates."
@@ -22,7 +22,7 @@ S = TypeVar("S", bound=TrainerSettings)
 
 def run_program(kind: type[S], run: Callable[[S, EventLoop], None]) -> int:
     """Read settings of this kind, call ``run`` until a signal stops it, and return the exit code."""
-    return run_service(PROGRAM, DESCRIPTION, kind, traced(PROGRAM, run), prepare_worker=prepare_worker)
+    return run_service(PROGRAM, DESCRIPTION, kind, run, prepare_worker=prepare_worker, open_tracer=open_service_tracer)
 
 
 def main() -> int:

@@ -8,6 +8,7 @@ from math import inf
 from typing import NamedTuple
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
+from flobc.chain.invitations import find_join
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
 from flobc.host.process_memory import collecting_rarely
@@ -20,13 +21,16 @@ from flobc.learning.task_api.train_settings import decode_budget
 from flobc.learning.tasks.registry import get_agreed_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.trainer import TrainerContext
+from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.ports.stores import ModelStore
+from flobc.ports.telemetry import Meter
 from flobc.preparation.data_shards import build_training_shards
 from flobc.preparation.genesis_builder import validate_same_model
 from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.messages import Join
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
+from flobc.runtime.study_guard import ServiceChain
 
 logger = logging.getLogger(__name__)
 
@@ -48,15 +52,62 @@ class LoadedTask(NamedTuple):
     shares: dict[int, float]
 
 
+class LoadedTrainers(NamedTuple):
+    """The trainers of one process, before they have opened their stores.
+
+    Attributes:
+        task: The chain's task.
+        specs: Each trainer's number, key, shard and request to join, in the order of their numbers.
+        names: Their names for messages, by public key.
+    """
+
+    task: Task
+    specs: list[TrainerSpec]
+    names: dict[bytes, str]
+
+
+def load_trainers(chain: ServiceChain, settings: TrainerSettings, meter: Meter) -> LoadedTrainers:
+    """Load the keys, the task and the data of this process's trainers.
+
+    Args:
+        chain: Names the task, and the trainers that need not ask to join.
+        settings: Say which trainers run here, and where their keys and data are.
+        meter: Receives each shard's share of the training examples.
+
+    Raises:
+        UsageError: If a key, a name or an invitation is invalid, or if ``load_task`` refuses the task.
+    """
+    # Keys come first, so that a wrong one is reported before the data is loaded.
+    identities = {index: chain.load_key("trainer", settings.get_key_path(index)) for index in settings.list_indices()}
+    names: dict[bytes, str] = {}
+    joins: dict[int, Join | None] = {}
+    for index, identity in identities.items():
+        asked_name = settings.name_node("trainer", index, settings.trainers_per_process)
+        name = chain.name_node(identity.public_key, asked_name)
+        names[identity.public_key] = name
+        joins[index] = find_join(chain.genesis, identity, name, settings.invitation)
+
+    task, shards, shares = load_task(chain.genesis, settings, len(identities))
+    for number, share in shares.items():
+        meter.set("flobc_shard_share_ratio", share, shard=str(number))
+
+    specs = [
+        TrainerSpec(index, identity, shard, join=joins[index])
+        for (index, identity), shard in zip(identities.items(), shards, strict=True)
+    ]
+    return LoadedTrainers(task, specs, names)
+
+
 @collecting_rarely()
 def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> LoadedTask:
     """Return the chain's task and the shards of ``count`` trainers.
 
-    **Raises** UsageError if the task's code or model differs from the chain's. If the chain needs differential privacy,
-    the error is also raised if the task cannot train with it, or if trainers share examples (PRIV-15).
+    Raises:
+        UsageError: If the task's code or model differs from the chain's. If the chain needs differential privacy, also
+            if the task cannot train with it, or if trainers share examples (PRIV-15).
     """
-    repeats = count > settings.shards if settings.own_data else settings.list_indices()[-1] >= settings.shards
-    if genesis.params.privacy.noise and (repeats or settings.partition == "shared"):
+    reuses_shards = count > settings.shards if settings.own_data else settings.list_indices()[-1] >= settings.shards
+    if genesis.params.privacy.noise and (reuses_shards or settings.partition == "shared"):
         raise UsageError(
             f"This trainer would share its examples with another one, so both would reveal something about them. With "
             f"differential privacy, raise FLOBC_SHARDS ({settings.shards}) to at least the number of trainers, and do "
@@ -87,6 +138,7 @@ def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, co
         return {0: 1.0}
     if sizes is None:
         return {}
+
     own = (index % assignment.shards for index in range(assignment.index, assignment.index + count))
     total = sum(sizes)
     return {shard: sizes[shard] / total for shard in own}
@@ -94,13 +146,16 @@ def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, co
 
 def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEngine:
     """Return the engine of a trainer. It keeps no more models than the store, however small they are."""
-    return LearningEngine(task, genesis, models, lambda _: None, cache_bytes=4 * KEPT_MODELS * 4 * genesis.model.size)
+    model_bytes = 4 * genesis.model.size
+    cache_bytes = 4 * KEPT_MODELS * model_bytes  # an engine uses a quarter of its cache for certified models
+    return LearningEngine(task, genesis, models, load_payload=lambda _: None, cache_bytes=cache_bytes)
 
 
 def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> TrainerContext:
     """Return what the trainers of this process share. Their own privacy budget replaces the chain's (PRIV-17).
 
-    **Raises** UsageError if there is a budget, but the chain has no noise to keep it.
+    Raises:
+        UsageError: If there is a budget, but the chain has no noise to keep it.
     """
     privacy = engine.genesis.params.privacy
     budget = settings.dp_epsilon or decode_budget(engine.genesis.training)
@@ -109,6 +164,7 @@ def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> 
             f"This trainer has the privacy budget {budget:g}, but the chain trains without differential privacy. Use "
             "another chain, or set FLOBC_DP_EPSILON=inf to accept that its updates may reveal its data."
         )
+
     states = settings.data / "local" / get_chain_id(engine.genesis).hex()
     return TrainerContext(
         engine,
@@ -118,8 +174,8 @@ def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> 
     )
 
 
-def build_batching(engine: LearningEngine, shards: Sequence[Examples], loop: EventLoop) -> BatchedTraining | None:
+def build_batching(engine: LearningEngine, specs: Sequence[TrainerSpec], loop: EventLoop) -> BatchedTraining | None:
     """Return an object that trains all trainers' models together, or None if separate training is faster."""
-    if len(shards) == 1 or not prefers_many(engine.task, shards[0]):
+    if len(specs) == 1 or not prefers_many(engine.task, specs[0].shard):
         return None
     return BatchedTraining(engine, loop.scheduler)

@@ -11,7 +11,7 @@ PROGRAM = "flobc-validator"
 with exiting_without(PROGRAM, "services"):
     from flobc.runtime.main import run_service
     from flobc.runtime.settings import ValidatorSettings
-    from flobc.runtime.tracing import traced
+    from flobc.runtime.tracing import open_service_tracer
     from flobc_validator.service import run_validator
 
 DESCRIPTION = "Scores updates on its own shard, votes, aggregates and seals."
@@ -26,7 +26,8 @@ def main() -> int:
             PROGRAM,
             DESCRIPTION,
             ValidatorSettings,
-            traced(PROGRAM, partial(run_validator, pools=pools)),
+            partial(run_validator, pools=pools),
+            open_tracer=open_service_tracer,
             workers=WORKERS,
             before_threads=lambda _: pools.fork(1),  # further workers cannot be forks, because each pool has a thread
         )

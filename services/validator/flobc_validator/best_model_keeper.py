@@ -20,13 +20,18 @@ class BestModelKeeper:
         self._path = path
         self._retention = retention
         self._best: BestModel | None = None
+
         with suppress(FileNotFoundError, RemoteProtocolError):  # then the other validators have it
             self._best = decode(BestModel, path.read_bytes())
             retention.on_block(self._best.block.header)
             retention.keep_best(self._best.height)
 
     def on_block(self, parent: CertifiedHeader, child: CertifiedHeader) -> None:
-        """Compare the model that a new block has measured. **Raises** OSError."""
+        """Compare the model of ``parent``, which the new block ``child`` has measured, with the best one.
+
+        Raises:
+            OSError: If the file cannot be written.
+        """
         best = choose_best(self._best, parent, child)
         if best is not None and best is not self._best:
             write_atomically(self._path, [encode(best)], flush=False)

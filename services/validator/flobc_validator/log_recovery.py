@@ -32,9 +32,18 @@ logger = logging.getLogger(__name__)
 
 
 class LogRecovery:
-    """A ``SealStore`` that also keeps the sealed round in the file ``path``. The methods run on the loop.
+    """A ``SealStore`` that also keeps the sealed round in a file. The methods run on the loop.
 
-    **Raises** DataError if the file is damaged.
+    Args:
+        path: The file of the round.
+        seals: Stores the seal itself.
+        identity: The validator's key, which signs the pieces of a round that is written to the log.
+        follower: Shows how far the log leads.
+        log: Where a lost round is written.
+        loop: Is stopped if the log refuses the round for good.
+
+    Raises:
+        DataError: If the file is damaged.
     """
 
     def __init__(
@@ -46,6 +55,7 @@ class LogRecovery:
         self._follower = follower
         self._log = log
         self._loop = loop
+
         self._to_restore = _load_round(path, follower.state.chain)
         self._stored = (0, True) if self._to_restore is None else self._to_restore.progress
         self._stored_header = None if self._to_restore is None else compute_header_digest(self._to_restore.header)
@@ -57,26 +67,41 @@ class LogRecovery:
         self._keeper.take(step)
 
     def save(self, seal: Seal) -> None:
-        """Store the locked round, and then its seal. **Raises** OSError, LocalProtocolError."""
-        if self._keeper.progress[0] != seal.height:
+        """Store the locked round, and then its seal.
+
+        Raises:
+            OSError: If the disk does not take one of them.
+            LocalProtocolError: If the seal is not of the locked round, or contradicts an earlier seal (ROUND-15).
+        """
+        locked_height, _ = self._keeper.progress
+        if locked_height != seal.height:
             raise LocalProtocolError("CHAIN-22", "a seal of the locked round", f"one of height {seal.height}")
+
         if self._stored == self._keeper.progress and self._stored_header != seal.header:
             # After a lost log, the stored round may be an abandoned one of this height, which was never sealed here.
             self._store()
         self.store_newest()
+
         self._seals.save(seal)
 
     def store_newest(self) -> None:
-        """Store the newest locked round, or its certificate, if that is new. **Raises** OSError."""
+        """Store the newest locked round, or its certificate, if that is new.
+
+        Raises:
+            OSError: If the disk does not take it.
+        """
         if self._keeper.progress > self._stored:
             self._store()
 
     def _store(self) -> None:
-        if (locked := self._keeper.build()) is not None:
-            if self._identity.public_key in locked.senders:
-                write_atomically(self._path, [encode(locked)])
-            self._stored = locked.progress
-            self._stored_header = compute_header_digest(locked.header)
+        locked = self._keeper.build()
+        if locked is None:
+            return
+
+        if self._identity.public_key in locked.senders:
+            write_atomically(self._path, [encode(locked)])
+        self._stored = locked.progress
+        self._stored_header = compute_header_digest(locked.header)
 
     def load(self, validator: bytes) -> Seal | None:
         """Return the validator's last seal, or None."""
@@ -88,27 +113,30 @@ class LogRecovery:
         The follower must have read the log to its end.
         """
         locked = self._to_restore
-        state = self._follower.state
-        if locked is None or not is_behind(state, locked):
+        if locked is None or not is_behind(self._follower.state, locked):
             self._to_restore = None
             return True
+
         if not self._is_writing:
             self._is_writing = True
-            logger.warning(
-                "The log does not lead to block %d, which this validator has stored, so Kafka has lost records or is "
-                "another one. Writing that block's round to this log; the chain continues here when a quorum of "
-                "validators uses it.",
-                locked.header.height,
-            )
-            pieces = split_round(state.chain, self._identity.public_key, locked)
-            records: list[Record] = [
-                *(sign(piece, self._identity) for piece in pieces),
-                *locked.readys,
-                *locked.certificate,
-            ]
-            answers = [self._log.append(b"", encode_record(record)) for record in records]
-            answers[-1].add_done_callback(self._on_answer)
+            self._write_to_log(locked)
         return False
+
+    def _write_to_log(self, locked: LockedRound) -> None:
+        logger.warning(
+            "The log does not lead to block %d, which this validator has stored, so Kafka has lost records or is "
+            "another one. Writing that block's round to this log; the chain continues here when a quorum of "
+            "validators uses it.",
+            locked.header.height,
+        )
+
+        pieces = split_round(self._follower.state.chain, self._identity.public_key, locked)
+        records: list[Record] = [sign(piece, self._identity) for piece in pieces]
+        records += locked.readys
+        records += locked.certificate
+
+        answers = [self._log.append(b"", encode_record(record)) for record in records]
+        answers[-1].add_done_callback(self._on_answer)
 
     def _on_answer(self, answer: Future[None]) -> None:
         """Handle Kafka's answer, on the client's thread."""

@@ -16,8 +16,9 @@ def open_reading_stores(settings: ValidatorSettings, genesis: Genesis) -> Readin
     """
     if genesis.params.payloads == "open":
         return None
+
     chain = get_chain_id(genesis)
-    keeps = settings.keep_payloads or settings.keep_updates
-    secrets = FileSecrets(settings.data / "secrets", chain) if keeps else None
+    are_updates_kept = settings.keep_payloads or settings.keep_updates
+    secrets = FileSecrets(settings.data / "secrets", chain) if are_updates_kept else None
     payloads = FilePayloads(settings.data / "payloads", flush=False)
     return ReadingStores(FileReadingKeys(settings.data / "reading", chain), secrets, payloads)

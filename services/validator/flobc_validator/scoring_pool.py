@@ -86,118 +86,179 @@ class _Round(NamedTuple):
     restart: bool
 
 
+class _Certified(NamedTuple):
+    """A certified block, with what is needed to compute its model."""
+
+    block: Block
+    parent: Header
+    params: ChainParams
+
+
 class ScoringProcesses:
     """A ``Scorer`` that uses worker processes, each with its own task, shard and engine.
 
-    If a worker ends unexpectedly, a new one replaces it, and its job is repeated. When the service stops, the workers
-    are killed. This is safe, because each file that they write is either complete or ignored.
+    If a worker ends unexpectedly, a new one replaces it, and its job raises TransientError, so that the node repeats
+    it. When the service stops, the workers are killed. This is safe, because each file that they write is either
+    complete or ignored.
+
+    Args:
+        settings: Say how many workers to start, and where they find the shard and the stores.
+        genesis: The chain, which names the task.
+        metrics: Records how long each job takes.
+        pools: Builds the workers. By default, each is a new interpreter.
+        on_nonfinite_loss: Called with the cause when the validator's shard no longer gives a finite loss, and with
+            None when it does again. It runs on a worker thread.
     """
 
     def __init__(
-        self, settings: ValidatorSettings, genesis: Genesis, metrics: Metrics, pools: PoolFactory | None = None
+        self,
+        settings: ValidatorSettings,
+        genesis: Genesis,
+        metrics: Metrics,
+        pools: PoolFactory | None = None,
+        *,
+        on_nonfinite_loss: Callable[[str | None], None] = lambda _: None,
     ) -> None:
-        self._pools = pools or PoolFactory()
-        self._metrics = metrics
         self._settings = settings
         self._genesis = genesis
+        self._metrics = metrics
+        self._pools = pools or PoolFactory()
+        self._on_nonfinite_loss = on_nonfinite_loss
+
         self._models = FileModels(settings.data / "models")
         self._steps = FileSteps(settings.data / "steps")
-        self._certified: deque[tuple[Block, Header, ChainParams]] = deque(maxlen=LINGERING_ROUNDS + 1)
+        self._certified: deque[_Certified] = deque(maxlen=LINGERING_ROUNDS + 1)
         self._catching_up = threading.Lock()
-        self._lock = threading.Lock()
-        self._workers = [self._build_pool() for _ in range(settings.scorers)]
-        self._worker_of: dict[bytes, int] = {}
-        self._closed = False
-        self._settled = [deque[frozenset[bytes]](maxlen=REMEMBERED_ROUNDS) for _ in self._workers]
         self._has_triggers: bool | None = None
-        self.max_jobs = settings.scorers + 1
-        checked = 0 if genesis.params.scoring.mode == "alone" else CHECKED_NUMBERS // genesis.model.size
-        self.batch_size = settings.scorers * max(BATCH_SIZE, min(checked, MAX_LIST_LENGTH))
         self._has_nonfinite_loss: bool | None = False
-        self.on_nonfinite_loss: Callable[[str | None], None] = lambda _: None
-        """Function that is called with the cause when the validator's shard no longer gives a finite loss.
 
-        It is called with None when the loss is finite again. It runs on a worker thread.
-        """
+        self._lock = threading.Lock()  # for the next four fields
+        self._workers = [self._build_pool() for _ in range(settings.scorers)]
+        self._worker_of: dict[bytes, int] = {}  # by trainer
+        self._settled = [deque[frozenset[bytes]](maxlen=REMEMBERED_ROUNDS) for _ in self._workers]
+        self._closed = False
+
+        checked_updates = 0 if genesis.params.scoring.mode == "alone" else CHECKED_NUMBERS // genesis.model.size
+        self.batch_size = settings.scorers * max(BATCH_SIZE, min(checked_updates, MAX_LIST_LENGTH))
+        self.max_jobs = settings.scorers + 1
 
     def prepare(self) -> int:
         """Wait until the workers have loaded task and shard, and return the ``steps_per_model`` of the codec.
 
-        **Raises** UsageError if the worker cannot start.
+        Raises:
+            UsageError: If a worker cannot start.
         """
-        self._has_triggers, steps_per_model = self._call_each(_prepare, dict.fromkeys(range(len(self._workers)), ()))[0]
+        self._has_triggers, steps_per_model = self._call_all(_prepare)[0]
         return steps_per_model
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
-        """Return loss and metric of a certified model. **Raises** NotFoundError, TransientError."""
+        """Return loss and metric of a certified model.
+
+        Raises:
+            NotFoundError: If no node has the model at the moment.
+            TransientError: If the worker has ended, or the shard gives no loss.
+        """
         self._catch_up()
         try:
             evaluation = self._call(_evaluate, duty)
         except _NoLoss as error:
             self._has_nonfinite_loss = None  # makes the next evaluation call ``on_nonfinite_loss``
-            self.on_nonfinite_loss(f"it cannot score updates on its shard: {error}")
+            self._on_nonfinite_loss(f"it cannot score updates on its shard: {error}")
             raise TransientError(f"The shard gives no loss: {error}", RETRY_S) from error
+
         is_nonfinite = evaluation.report.loss >= LOSS_LIMIT
         if is_nonfinite != self._has_nonfinite_loss:
             cause = self._call(_explain) if is_nonfinite else None
-            self._has_nonfinite_loss = (
-                is_nonfinite  # set after the call, so that the next evaluation repeats a failed call
-            )
-            self.on_nonfinite_loss(cause)
+            # Set after the call, so that the next evaluation repeats a failed call.
+            self._has_nonfinite_loss = is_nonfinite
+            self._on_nonfinite_loss(cause)
         return evaluation
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
-        """Return a vote for each update, or None if the model or payload is missing. **Raises** TransientError."""
+        """Return a vote for each update, or None if the model or payload is missing.
+
+        Raises:
+            TransientError: If a worker has ended or cannot continue now.
+        """
         return self._map(_score, duties, [duty.header for duty in duties], elapsed_ms)
 
     def assess(self, duty: Assess) -> Measurement:
-        """Return the measurement for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
+        """Return the measurement for a pass of joint scoring.
+
+        Raises:
+            NotFoundError: If no node has a payload, the parent model or one of its moments at the moment.
+            TransientError: If a worker has ended or cannot continue now.
+        """
         self._catch_up()
+
         # Workers need no votes, of which there are as many as trainers times validators.
         scoring = replace(duty.scoring, updates=EMPTY_BODY, body=replace(duty.scoring.body, votes=()))
         duty = replace(duty, scoring=scoring)
+
         headers = scoring.scored_headers
         cosines = None
-        if self._divides(len(headers)) and not scoring.params.scoring.is_plugin:
+        if self._is_worth_dividing(len(headers)) and not scoring.params.scoring.is_plugin:
             self._add_in_parts(_Round(scoring.params, scoring.body, duty.parent, scoring.restart))
-            cosines = self._map(_compare, headers, headers, self._call(_find_directions, duty))
+            directions = self._call(_find_directions, duty)
+            cosines = self._map(_compare, headers, headers, directions)
         return self._call(_assess, duty, cosines)
 
     def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:
-        """Return the first chunk of each masked update. **Raises** NotFoundError, TransientError."""
+        """Return the first chunk of each masked update.
+
+        Raises:
+            NotFoundError: If no node has one of the payloads.
+            TransientError: If the worker has ended or cannot continue now.
+        """
         return self._call(_read_boxes, tuple(headers))
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        """Aggregate a closed round, and store its step and its vectors. **Raises** NotFoundError, TransientError."""
+        """Aggregate a closed round, and store its step and its vectors.
+
+        Raises:
+            NotFoundError: If no node has a payload, the parent model or one of its moments at the moment.
+            TransientError: If a worker has ended or cannot continue now.
+        """
         self._catch_up()
         return self._aggregate(closed, parent)
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        reads_votes = closed.params.aggregation.rule not in RULES
-        body = replace(closed.body, votes=closed.body.votes if reads_votes else (), passes=())
-        if self._divides(len(body.decisions)):
+        is_plugin = closed.params.aggregation.rule not in RULES  # only a plug-in reads the votes
+        body = replace(closed.body, votes=closed.body.votes if is_plugin else (), passes=())
+
+        if self._is_worth_dividing(len(body.decisions)):
             self._add_in_parts(_Round(closed.params, body, parent, closed.template.restart))
         return self._call(_aggregate, ClosedRound(closed.params, closed.template, body), parent)
 
-    def _divides(self, updates: int) -> bool:
+    def _is_worth_dividing(self, updates: int) -> bool:
         """Return whether it pays to let all workers add and compare this many updates."""
         return 1 < len(self._workers) <= updates // FEWEST_DIVIDED and self._genesis.model.size <= LARGEST_DIVIDED
 
     def _add_in_parts(self, wanted: _Round) -> None:
         """Let each worker add its own updates, and the first one keep the round's model, if that is a sum."""
-        if summands := self._call(_list_summands, wanted):
-            places = self._divide([header for header, _, _ in summands])
-            parts = {worker: [summands[place] for place in own] for worker, own in places.items()}
-            peaks = self._call_each(_find_peaks, {worker: (part,) for worker, part in parts.items()})
-            sums = self._call_each(_add, {worker: (part, peaks) for worker, part in parts.items()})
-            self._call(_combine, wanted, peaks, sums)
+        summands = self._call(_list_summands, wanted)
+        if not summands:
+            return
+
+        places = self._divide([summand.header for summand in summands])
+        parts = {worker: [summands[place] for place in own] for worker, own in places.items()}
+
+        # Each worker needs the peaks of all workers before it can add exactly.
+        peaks = self._call_each(_find_peaks, {worker: (part,) for worker, part in parts.items()})
+        sums = self._call_each(_add, {worker: (part, peaks) for worker, part in parts.items()})
+        self._call(_combine, wanted, peaks, sums)
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
-        """Return what this validator's triggers do to the certified model with this digest. **Raises** FlobcError."""
+        """Return what this validator's triggers do to the certified model with this digest.
+
+        Raises:
+            FlobcError: If the model is not available, or the worker fails.
+        """
         if self._has_triggers is None:
             self.prepare()
         if not self._has_triggers:
             return []
+
         self._catch_up()
         return self._call(_measure_triggers, model)
 
@@ -209,7 +270,7 @@ class ScoringProcesses:
 
     def on_certified(self, block: Block, parent: Header, params: ChainParams) -> None:
         """Register a block that was certified under ``params``, perhaps before this validator had aggregated it."""
-        self._certified.append((block, parent, params))
+        self._certified.append(_Certified(block, parent, params))
 
     def _has_vectors(self, header: Header) -> bool:
         return all(map(self._models.has, header.vectors))
@@ -220,17 +281,21 @@ class ScoringProcesses:
         Otherwise a validator that once was late would fetch so much that it would be late in every round.
         """
         with self._catching_up:
-            blocks = tuple(self._certified)
-            if not blocks or self._has_vectors(blocks[-1][0].header):
+            recent = tuple(self._certified)  # a copy, because the loop appends to it
+            if not recent or self._has_vectors(recent[-1].block.header):
                 return
-            for block, parent, params in blocks:
-                if self._has_vectors(parent) and not self._has_vectors(block.header):
-                    try:
-                        self._aggregate(build_closed_round(block, params), parent)
-                    except FlobcError as error:
-                        logger.info("fetching the model of block %d instead of computing it: %s", block.height, error)
-                        with suppress(ValueError):  # so that it is not tried again
-                            self._certified.remove((block, parent, params))
+
+            for certified in recent:
+                block = certified.block
+                if not self._has_vectors(certified.parent) or self._has_vectors(block.header):
+                    continue
+
+                try:
+                    self._aggregate(build_closed_round(block, certified.params), certified.parent)
+                except FlobcError as error:
+                    logger.info("fetching the model of block %d instead of computing it: %s", block.height, error)
+                    with suppress(ValueError):  # so that it is not tried again
+                        self._certified.remove(certified)
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Make the workers evict these updates from their caches."""
@@ -241,7 +306,7 @@ class ScoringProcesses:
     def drop_sessions(self) -> None:
         """Wait until each worker has forgotten the session secrets of deleted reading keys, or has ended (PRIV-7)."""
         with suppress(TransientError):
-            self._call_each(_drop_sessions, dict.fromkeys(range(len(self._workers)), ()))
+            self._call_all(_drop_sessions)
 
     def list_workers(self) -> list[int]:
         """Return the process ids of the workers."""
@@ -270,27 +335,35 @@ class ScoringProcesses:
         """Give each worker the items of its own updates, and return one result for each item, in their order."""
         places = self._divide(headers)
         jobs = {worker: ([items[place] for place in own], argument) for worker, own in places.items()}
+
         results: dict[int, T] = {}
         for own, part in zip(places.values(), self._call_each(work, jobs), strict=True):
             results.update(zip(own, part, strict=True))
         return [results[place] for place in range(len(items))]
+
+    def _call_all(self, work: Callable[[], T]) -> list[T]:
+        """Run a job without arguments on every worker at the same time."""
+        return self._call_each(work, dict.fromkeys(range(len(self._workers)), ()))
 
     def _call_each(self, work: Callable[..., T], arguments: Mapping[int, tuple[object, ...]]) -> list[T]:
         """Run a job on each of these workers at the same time, and return the results in the same order."""
         calls = [partial(self._call, work, *own, worker=worker) for worker, own in arguments.items()]
         if len(calls) <= 1:
             return [call() for call in calls]
+
         with ThreadPoolExecutor(len(calls)) as threads:
             futures = [threads.submit(contextvars.copy_context().run, call) for call in calls]
         return [future.result() for future in futures]
 
     def _call(self, work: Callable[..., T], *arguments: object, worker: int = 0) -> T:
+        """Run a job on one worker, which first evicts the updates that were settled since its last job."""
         with self._lock:
             pool = self._workers[worker]
             settled = tuple(self._settled[worker])
             self._settled[worker].clear()
             if self._closed:
                 raise TransientError("The scoring processes are closed.", RETRY_S)
+
         try:
             with self._metrics.time_job(work.__name__.strip("_")):
                 result: T = pool.call(_do, get_current_trace(), settled, work, *arguments)
@@ -311,24 +384,24 @@ class ScoringProcesses:
 
 def watch_workers(list_workers: Callable[[], Sequence[int]], loop: EventLoop) -> None:
     """Poll the CPU time and memory of a validator's scoring processes, because these processes serve no metrics."""
-    used_s: dict[int, float] = {}
+    counted_s: dict[int, float] = {}
 
-    def look() -> None:
+    def poll() -> None:
         resident_bytes = 0
-        for number in list_workers():
-            cpu_s, memory_bytes = read_usage(number)
-            loop.metrics.add("flobc_workers_cpu_seconds_total", max(0.0, cpu_s - used_s.get(number, 0.0)))
-            used_s[number] = cpu_s
+        for pid in list_workers():
+            cpu_s, memory_bytes = read_usage(pid)
+            loop.metrics.add("flobc_workers_cpu_seconds_total", max(0.0, cpu_s - counted_s.get(pid, 0.0)))
+            counted_s[pid] = cpu_s
             resident_bytes += memory_bytes
         loop.metrics.set("flobc_workers_resident_bytes", resident_bytes)
 
-    loop.repeat(look)
+    loop.repeat(poll)
 
 
-def read_usage(number: int) -> tuple[float, int]:
+def read_usage(pid: int) -> tuple[float, int]:
     """Return a process's CPU seconds and resident bytes; zeros if it has ended."""
     try:
-        process = psutil.Process(number)
+        process = psutil.Process(pid)
         with process.oneshot():
             times = process.cpu_times()
             return times.user + times.system, process.memory_info().rss
@@ -342,7 +415,7 @@ _worker: ScoringWorker
 
 @collecting_rarely()
 def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
-    """Load the worker's task and shard. **Raises** UsageError, which the pool raises again for every job."""
+    """Load the worker's task and shard. If that fails, the pool raises the UsageError again for every job."""
     from flobc_validator.scoring_worker import start_worker  # noqa: PLC0415 - not in the service's process
 
     global _worker  # noqa: PLW0603 - the state of this worker
@@ -366,7 +439,7 @@ def _prepare() -> tuple[bool, int]:
 
 
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
-    """Evaluate a certified model. **Raises** _NoLoss if that is impossible on this shard."""
+    """Evaluate a certified model, or raise _NoLoss if that is impossible on this shard."""
     try:
         return _worker.scorer.evaluate(duty)
     except DataError as error:
@@ -377,11 +450,12 @@ def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
 def _explain() -> str:
     """Return why the newest model has no finite loss on the shard."""
     try:
-        gap = _worker.find_nonfinite_value()
+        place = _worker.find_nonfinite_value()
     except (FlobcError, OSError) as error:  # a retry would delay the evaluation, and with it all votes
         return f"its scores are all 0. The cause is unknown, because its data cannot be searched ({error})."
-    if gap is not None:
-        return f"its scores are all 0, because {gap}; fill in that value, or remove the example."
+
+    if place is not None:
+        return f"its scores are all 0, because {place}; fill in that value, or remove the example."
     return "its scores are all 0, because the model has no finite loss on its shard, although all its data is finite."
 
 

@@ -54,7 +54,15 @@ CACHE_BYTES = 128 * 1024 * 1024
 
 @dataclass(frozen=True)
 class ScoringWorker:
-    """What a scoring process has loaded."""
+    """What a scoring process has loaded.
+
+    Attributes:
+        engine: Decodes and aggregates updates, and fetches what is missing from other validators.
+        scorer: Evaluates and scores on the validator's shard.
+        probes: The examples with which models are tested for backdoors; empty without triggers.
+        find_nonfinite_value: Returns where the shard has a NaN or an infinite value, or None.
+        steps_per_model: How many steps together are no larger than a model.
+    """
 
     engine: LearningEngine
     scorer: LocalScorer
@@ -68,60 +76,85 @@ class ScoringWorker:
 
 
 def build_reader(settings: ValidatorSettings, genesis: Genesis) -> PayloadReader | None:
-    """Return the reader with which a worker decrypts updates, or None if they are open. **Raises** DataError."""
+    """Return the reader with which a worker decrypts updates, or None if they are open.
+
+    Raises:
+        DataError: If the validator's key cannot be read.
+    """
     stores = open_reading_stores(settings, genesis)
     return None if stores is None else PayloadReader(genesis, [load_key_file(settings.key)], stores=stores)
 
 
 def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker:
-    """Set up this process, and load its task and shard. **Raises** UsageError."""
+    """Set up this process, and load its task and shard.
+
+    Raises:
+        UsageError: For any failure, also in the task's own code.
+    """
     threading.Thread(target=_release_memory_regularly, name="flobc-memory", daemon=True).start()
     set_up_logging(settings.log_level)
     sys.stdout = LoggedOutput(sys.stdout)
     sys.stderr = LoggedOutput(sys.stderr, logging.WARNING)
+
     renew_default_generators()  # forks would all draw the same numbers
     keep_freed_memory()
     keep_freed_models(4 * genesis.model.size)
+
     try:
-        set_device(settings.device)
-        task = get_agreed_task(genesis.task, genesis.code)
-        allow_rules(settings.allow_rules.split(","))
-        require_rules(genesis.params)
-        prepare_worker()  # after the task has loaded its library
-        peers = find_validator_addresses(settings.validators)
-        client = None
-        if peers:
-            sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
-            client = BlobClient(peers, settings.build_tls(), sign=sign)
-        payloads = FilePayloads(settings.data / "payloads", flush=False)
-        engine = LearningEngine(
-            task,
-            genesis,
-            FetchedModels(FileModels(settings.data / "models"), client.get_model if client else None),
-            functools.partial(get_payload, payloads, client.get_payload if client else None),
-            CACHE_BYTES,
-            reader=build_reader(settings, genesis),
-            # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
-            steps=FileSteps(settings.data / "steps", flush=False),
-        )
-        shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
-        assign_node(task, "validator", settings.get_shard_assignment().index, settings.launcher)
-        validate_same_model(task, genesis)
-        _ensure_first_model(task, genesis, settings)
-        warm_up_validator(genesis)
-        worker = ScoringWorker(
-            engine,
-            LocalScorer(engine, shard),
-            build_probes(task, find_source(settings.data_sets, settings.seed), shard),
-            lambda: find_nonfinite_validation_value(task, settings.get_shard_assignment(), len(genesis.trainers)),
-            build_step_coding(genesis).steps_per_model,
-        )
+        worker = _load_worker(settings, genesis)
     except FlobcError as error:
         raise UsageError(str(error)) from error
     except Exception as error:  # a user's task may raise any exception
         raise UsageError(f"A scoring process cannot start ({describe_origin(error)}).") from error
+
     gc.freeze()  # the task's library is large and stays
     return worker
+
+
+def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker:
+    set_device(settings.device)
+    task = get_agreed_task(genesis.task, genesis.code)
+    allow_rules(settings.allow_rules.split(","))
+    require_rules(genesis.params)
+    prepare_worker()  # after the task has loaded its library
+    engine = _build_engine(task, genesis, settings)
+
+    assignment = settings.get_shard_assignment()
+    shard = load_validation_shard(task, assignment, len(genesis.trainers))
+    assign_node(task, "validator", assignment.index, settings.launcher)
+
+    validate_same_model(task, genesis)
+    _ensure_first_model(task, genesis, settings)
+    warm_up_validator(genesis)
+
+    return ScoringWorker(
+        engine=engine,
+        scorer=LocalScorer(engine, shard),
+        probes=build_probes(task, find_source(settings.data_sets, settings.seed), shard),
+        find_nonfinite_value=lambda: find_nonfinite_validation_value(task, assignment, len(genesis.trainers)),
+        steps_per_model=build_step_coding(genesis).steps_per_model,
+    )
+
+
+def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> LearningEngine:
+    """Return an engine on the validator's stores, which fetches what they lack from the other validators."""
+    peers = find_validator_addresses(settings.validators)
+    client = None
+    if peers:
+        sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
+        client = BlobClient(peers, settings.build_tls(), sign=sign)
+
+    payloads = FilePayloads(settings.data / "payloads", flush=False)
+    return LearningEngine(
+        task,
+        genesis,
+        models=FetchedModels(FileModels(settings.data / "models"), client.get_model if client else None),
+        load_payload=functools.partial(get_payload, payloads, client.get_payload if client else None),
+        cache_bytes=CACHE_BYTES,
+        reader=build_reader(settings, genesis),
+        # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
+        steps=FileSteps(settings.data / "steps", flush=False),
+    )
 
 
 def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSettings) -> None:
@@ -129,6 +162,7 @@ def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSetting
     models = FileModels(settings.data / "models")
     if models.has(genesis.initial_model):
         return
+
     first = compute_first_model(task, genesis.model, settings.seed)
     if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
         models.put(genesis.initial_model, first)

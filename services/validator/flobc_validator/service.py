@@ -18,9 +18,11 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
@@ -72,82 +74,100 @@ from flobc_validator.scoring_pool import ScoringProcesses, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
 from flobc_validator.trigger_monitor import TriggerMonitor
 
+OnCertified = Callable[[Block, Header, ChainParams], None]
+"""Gets a certified block, its parent, and the params of its round."""
+
 STOP_S = 2.0
+SERVER_STOP_S = 1.0
 FEWEST_STEPS = 4
 """A validator keeps as many steps as are no larger than a model, but at least this many."""
 
 logger = logging.getLogger(__name__)
 
 
-def _load_chain(settings: ValidatorSettings) -> tuple[ServiceChain, ValidatorSettings]:
-    """Return the chain, and the settings with their number of shards. **Raises** UsageError for other code."""
-    chain = load_chain(settings)
-    genesis = chain.genesis
-    # Now, because a scoring process reports other code only after the first messages are sent.
-    validate_same_code(genesis.task, genesis.code)
-    require_rules(genesis.params)
-    return chain, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
-
-
 def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFactory | None = None) -> None:
-    """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    """Run a validator until the loop stops.
+
+    Args:
+        settings: Where to find the chain, the key, the data, Kafka and the other validators.
+        loop: The service's event loop. It may also stop while the service waits for Kafka.
+        pools: Builds the scoring processes, and may hold one that was forked before any thread started.
+
+    Raises:
+        FlobcError: After an error that a retry cannot fix.
+    """
     chain, settings = _load_chain(settings)
     genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
     identity = chain.load_key("validator", settings.key)
-    lock = lock_data_directory(settings.data, loop)
-    models, payloads, seals, reading = open_stores(settings, genesis)
-    snapshots = Snapshots(settings.data / "snapshot", loop)
-    snapshot = snapshots.load(get_chain_id(genesis))
-    announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
-    scorer = ScoringProcesses(settings, genesis, loop.metrics, pools)
-    loop.on_stop.append(scorer.close)
-    health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
-    name = chain.name_node(identity.public_key, settings.name_node("validator", settings.index))
-    scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, name)
-    access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
-    server = _build_server(settings, genesis, (payloads, models), snapshots, access, loop)
-    topics = None
-    try:
-        logger.info("serving payloads, steps and models on %s", server.start(settings.listen))
+
+    with ExitStack() as stack:
+        stack.enter_context(lock_data_directory(settings.data, loop))
+        stores = open_stores(settings, genesis)
+        snapshots = Snapshots(settings.data / "snapshot", loop)
+        snapshot = snapshots.load(get_chain_id(genesis))
+        announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
+
+        health = _Health(chain, identity, settings, loop)
+        scorer = ScoringProcesses(settings, genesis, loop.metrics, pools, on_nonfinite_loss=health.on_nonfinite_loss)
+        stack.callback(scorer.close)
+
+        # The server starts before Kafka answers, and reports that it is not ready.
+        access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
+        server = _build_server(settings, genesis, stores, snapshots, access, loop)
+        stack.callback(server.stop, SERVER_STOP_S)
+        address = server.start(settings.listen)
+        logger.info("serving payloads, steps and models on %s", address)
+
         kafka = settings.build_kafka(f"validator-{settings.index}")
         topics = open_topics(kafka, genesis, loop, keep_updates=settings.keep_updates)
-        start = None if topics is None else wait_for_start(settings, genesis, identity, topics, snapshot, loop)
-        if topics is not None and start is not None:
-            parts = ServiceParts(
-                chain,
-                identity,
-                scorer,
-                payloads,
-                seals,
-                held=scorer,
-                topics=topics,
-                snapshots=snapshots,
-                start=start,
-                round_path=settings.data / "seals" / "round",
-                best_path=settings.data / "best" if chain.study else None,
-                keep_payloads=settings.keep_payloads,
-                rounds=settings.rounds,
-                reading=reading and replace(reading, drop_sessions=scorer.drop_sessions),
-            )
-            service = ValidatorService(parts, loop)
-            service.on_membership = build_membership_monitor(health_issues, name, identity.public_key, chain)
-            service.on_certified = build_block_handler(scorer, settings, loop)
-            access.service = service
-            drop_unused_secrets(settings, genesis, reading)
-            _serve(service, scorer, server, loop)
-    finally:
-        scorer.close()
-        server.stop(1.0)
-        if topics is not None:
-            topics.close(STOP_S)
-        lock.close()
+        if topics is None:
+            return
+        stack.callback(topics.close, STOP_S)
+        start = _wait_for_start(settings, genesis, identity, topics, snapshot, loop)
+        if start is None:
+            return
+
+        parts = ServiceParts(
+            chain=chain,
+            identity=identity,
+            scorer=scorer,
+            payloads=stores.payloads,
+            seals=stores.seals,
+            caches=scorer,
+            topics=topics,
+            snapshots=snapshots,
+            start=start,
+            round_path=settings.data / "seals" / "round",
+            keep_payloads=settings.keep_payloads,
+            rounds=settings.rounds,
+            reading=None if stores.reading is None else replace(stores.reading, drop_sessions=scorer.drop_sessions),
+            best_path=settings.data / "best" if chain.study else None,
+        )
+        on_certified = _build_block_handler(scorer, settings, loop)
+        service = ValidatorService(parts, loop, on_membership=health.on_membership, on_certified=on_certified)
+
+        access.start(service)
+        drop_unused_secrets(settings, genesis, stores.reading)
+        _serve(service, scorer, server, loop)
+
+
+def _load_chain(settings: ValidatorSettings) -> tuple[ServiceChain, ValidatorSettings]:
+    """Return the chain, and the settings with their number of shards. Refuse other code than the chain's."""
+    chain = load_chain(settings)
+    genesis = chain.genesis
+
+    # Now, because a scoring process reports other code only after the first messages are sent.
+    validate_same_code(genesis.task, genesis.code)
+    require_rules(genesis.params)
+
+    return chain, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
 
 
 def _build_server(
     settings: ValidatorSettings,
     genesis: Genesis,
-    stores: tuple[FilePayloads, FileModels],
+    stores: ValidatorStores,
     snapshots: Snapshots,
     access: VectorAccess,
     loop: EventLoop,
@@ -155,11 +175,12 @@ def _build_server(
     """Return the validator's gRPC server. It reports that it is not ready."""
     server = BlobServer(
         genesis,
-        *stores,
-        settings.build_tls(),
-        loop.metrics,
-        loop.tracer,
-        snapshots.get_checkpoint,
+        stores.payloads,
+        stores.models,
+        tls=settings.build_tls(),
+        meter=loop.metrics,
+        tracer=loop.tracer,
+        get_checkpoint=snapshots.get_checkpoint,
         steps=FileSteps(settings.data / "steps"),
         may_read=access.may_read,
     )
@@ -167,29 +188,7 @@ def _build_server(
     return server
 
 
-def _serve(service: ValidatorService, scorer: ScoringProcesses, server: BlobServer, loop: EventLoop) -> None:
-    """Run the service until the loop stops. It is ready when it has read the log and a scoring process has started."""
-    missing = {"log", "scorer"}
-
-    def have(what: str) -> None:
-        missing.discard(what)
-        server.set_serving(not missing)
-        loop.metrics.set("flobc_ready", not missing)
-
-    def on_prepared(steps_per_model: int) -> None:
-        service.limit_steps(steps_per_model)
-        have("scorer")
-
-    service.start(lambda: have("log"))
-    watch_workers(scorer.list_workers, loop)
-    loop.scheduler.submit("prepare", scorer.prepare, 0, on_prepared)
-    try:
-        loop.run()
-    finally:
-        service.stop()
-
-
-def wait_for_start(
+def _wait_for_start(
     settings: ValidatorSettings,
     genesis: Genesis,
     identity: Identity,
@@ -200,69 +199,96 @@ def wait_for_start(
     """Return where the validator starts to read, or None if the loop stops first."""
     peers = find_validator_addresses(settings.validators)
     addresses = list(peers() if callable(peers) else peers)
-    starts: list[Start] = []
 
     def ask() -> Checkpoint | None:
+        if not addresses:
+            return None
         random.shuffle(addresses)  # the first one may be this validator itself, or one that lies
         with closing(BlobClient(addresses, settings.build_tls())) as client:
             return client.get_checkpoint()
 
-    def attempt() -> None:
-        asking = ask if addresses else lambda: None
-        starts.append(find_validator_start(genesis, topics, snapshot, asking, identity.public_key))
-
-    return starts[0] if loop.wait_for("The log", attempt) else None
+    find_start = partial(find_validator_start, genesis, topics, snapshot, ask, identity.public_key)
+    return loop.wait_for_result("The log", find_start)
 
 
-def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, name: str) -> Callable[[str | None], None]:
-    """Return the function for ``ScoringProcesses.on_nonfinite_loss``.
-
-    It passes the cause to ``health_issues``, on the loop.
-    """
-
-    def take(cause: str | None) -> None:
-        loop.scheduler.post(lambda: health_issues.update(name, cause))
-
-    return take
-
-
-def build_block_handler(
-    scorer: ScoringProcesses, settings: ValidatorSettings, loop: EventLoop
-) -> Callable[[Block, Header, ChainParams], None]:
-    """Return the function for ``ValidatorService.on_certified``. It also has the block's model tested for backdoors."""
+def _build_block_handler(scorer: ScoringProcesses, settings: ValidatorSettings, loop: EventLoop) -> OnCertified:
+    """Return a function that tells the scorer about a block, and has the block's model tested for backdoors."""
     monitor = TriggerMonitor(scorer.measure_triggers, loop.scheduler, loop.metrics, settings.data / BACKDOORS_FILE_NAME)
 
-    def take(block: Block, parent: Header, params: ChainParams) -> None:
+    def on_certified(block: Block, parent: Header, params: ChainParams) -> None:
         scorer.on_certified(block, parent, params)
         monitor.on_block(block.header)
 
-    return take
+    return on_certified
 
 
-def build_membership_monitor(
-    health_issues: HealthIssues, name: str, key: bytes, chain: ServiceChain
-) -> Callable[[bool], None]:
-    """Return the function for ``ValidatorService.on_membership``. It reports a validator that is not in force."""
-    cause = (
-        f"its key {key.hex()} is not one of the chain's validators, and no approved plan adds it; correct FLOBC_KEY, "
-        "add it with flobc ops reconfigure, or stop it."
-    )
-    if chain.study is not None:  # its key is in the genesis
-        cause = "the validators have removed it from the study's chain; stop it."
-    return lambda is_member: health_issues.clear(name) if is_member else health_issues.report(name, cause)
+def _serve(service: ValidatorService, scorer: ScoringProcesses, server: BlobServer, loop: EventLoop) -> None:
+    """Run the service until the loop stops. It is ready when it has read the log and a scoring process has started."""
+    missing = {"log", "scorer"}
+
+    def mark_ready(part: str) -> None:
+        missing.discard(part)
+        server.set_serving(not missing)
+        loop.metrics.set("flobc_ready", not missing)
+
+    def on_prepared(steps_per_model: int) -> None:
+        service.limit_steps(steps_per_model)
+        mark_ready("scorer")
+
+    watch_workers(scorer.list_workers, loop)
+    loop.scheduler.submit("prepare", scorer.prepare, 0, on_prepared)
+    service.run(on_caught_up=lambda: mark_ready("log"), on_stop=scorer.close)
 
 
-def open_stores(
-    settings: ValidatorSettings, genesis: Genesis
-) -> tuple[FileModels, FilePayloads, FileSeals, ReadingStores | None]:
+class _Health:
+    """Reports why this validator does not take part in the chain."""
+
+    def __init__(self, chain: ServiceChain, identity: Identity, settings: ValidatorSettings, loop: EventLoop) -> None:
+        self._chain = chain
+        self._key = identity.public_key
+        self._scheduler = loop.scheduler
+        self._issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
+        self._name = chain.name_node(self._key, settings.name_node("validator", settings.index))
+
+    def on_nonfinite_loss(self, cause: str | None) -> None:
+        """Report why the shard gives no finite loss, or with None that it does again. Any thread may call this."""
+        self._scheduler.post(lambda: self._issues.update(self._name, cause))
+
+    def on_membership(self, is_member: bool) -> None:
+        """Report that the validator is neither in force nor incoming, or that it is again."""
+        if is_member:
+            self._issues.clear(self._name)
+        elif self._chain.study is not None:  # its key is in the genesis
+            self._issues.report(self._name, "the validators have removed it from the study's chain; stop it.")
+        else:
+            self._issues.report(
+                self._name,
+                f"its key {self._key.hex()} is not one of the chain's validators, and no approved plan adds it; "
+                "correct FLOBC_KEY, add it with flobc ops reconfigure, or stop it.",
+            )
+
+
+class ValidatorStores(NamedTuple):
+    """The stores in a validator's directory. ``reading`` is None if updates are not encrypted."""
+
+    models: FileModels
+    payloads: FilePayloads
+    seals: FileSeals
+    reading: ReadingStores | None
+
+
+def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStores:
     """Open the stores in the validator's directory, and copy the chain's first model there.
 
-    The caller must have locked the directory, because unfinished files of a killed process are deleted. **Raises**
-    UsageError if the first model is missing.
+    The caller must have locked the directory, because unfinished files of a killed process are deleted.
+
+    Raises:
+        UsageError: If FLOBC_INITIAL_MODEL does not have the first model.
     """
     for name in ("payloads", "models", "steps", "seals", "reading", "secrets"):
         (settings.data / name).mkdir(exist_ok=True)
         remove_unfinished(settings.data / name)
+
     models = FileModels(settings.data / "models")
     if settings.initial_model is not None and models.get(genesis.initial_model) is None:
         first = FileModels(settings.initial_model).get(genesis.initial_model)
@@ -271,12 +297,15 @@ def open_stores(
                 f"The chain's first model is not in {settings.initial_model}; correct FLOBC_INITIAL_MODEL."
             )
         models.put(genesis.initial_model, first)
+
     # No flush is needed for the log or for payloads: Kafka has already acknowledged everything that was read from it.
     payloads = FilePayloads(settings.data / "payloads", flush=False)
     reading = open_reading_stores(settings, genesis)
+
     # Before a validator seals a block, the secrets of its updates are on disk. So a certified block can be audited.
-    flush = _nothing if reading is None or reading.secrets is None else reading.secrets.flush
-    return models, payloads, FileSeals(settings.data / "seals", flush), reading
+    flush_secrets = _do_nothing if reading is None or reading.secrets is None else reading.secrets.flush
+    seals = FileSeals(settings.data / "seals", flush_secrets)
+    return ValidatorStores(models, payloads, seals, reading)
 
 
 def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: ReadingStores | None) -> None:
@@ -297,17 +326,69 @@ def compute_vote_delay_ms(round_timeout_ms: int) -> int:
     return min(max(50, round_timeout_ms // 100), 2_000)
 
 
-def _nothing() -> None:
+def _choose_vote_delay_ms(state: ChainState) -> int:
+    return compute_vote_delay_ms(state.params.sync.round_timeout_ms)
+
+
+def _do_nothing() -> None:
     pass
+
+
+class VectorAccess:
+    """Decides which clients may fetch a stored vector (PRIV-19). Before ``start``, only the first model is known.
+
+    Args:
+        genesis: The chain, whose params say whether the optimiser's state is private.
+        runs_plugins: Whether this validator may run plug-in rules, whose state can hold whole updates.
+    """
+
+    def __init__(self, genesis: Genesis, *, runs_plugins: bool) -> None:
+        self._genesis = genesis
+        self._service: ValidatorService | None = None
+
+        # Not by the params in force: after a restart, the stores can have the state of a rule that a later plan names.
+        has_rule_states = runs_plugins and genesis.params.payloads == "encrypted"
+        self._has_secrets = has_rule_states or is_optimizer_state_private(genesis.params)
+
+    def start(self, service: ValidatorService) -> None:
+        """Decide by this service's state from now on. The server answers earlier, while the service waits for Kafka."""
+        self._service = service
+
+    def may_read(self, digest: bytes, credential: bytes) -> bool:
+        """Return whether the vector is public, or ``credential`` is a validator's. Any thread may call this."""
+        if not self._has_secrets or digest == self._genesis.initial_model:
+            return True
+
+        service = self._service
+        if service is None:
+            return False
+
+        return (
+            digest in service.certified_models
+            or digest in list_public_vectors(self._genesis.params, service.state.head.header)
+            or is_validator_credential(service.state, digest, credential)
+        )
 
 
 @dataclass(frozen=True)
 class ServiceParts:
-    """The parts of a validator service.
+    """What a ``ValidatorService`` is built from.
 
-    ``round_path``: the file for the last sealed round. ``held``: caches from which old models and updates are evicted.
-    ``rounds``: the height at which the validator stops its work; 0 means never. ``reading``: stores for reading keys
-    that change; None if updates are not encrypted. ``best_path``: the file of a ``BestModelKeeper``, if there is one.
+    Attributes:
+        chain: The chain. If it is a study's, the validator works only within the study's consents.
+        identity: The validator's signing key.
+        scorer: Evaluates, scores and aggregates on the validator's shard.
+        payloads: Stores the updates that arrive.
+        seals: Stores the last seal durably (ROUND-15).
+        caches: Holds the models and updates from which old ones are evicted.
+        topics: The log and the updates topic. The caller closes them.
+        snapshots: Stores where to continue after a restart.
+        start: Where to start in both topics.
+        round_path: The file for the last sealed round (CHAIN-22).
+        keep_payloads: Whether settled updates stay in ``payloads``.
+        rounds: The height at which the validator stops its work; 0 means never.
+        reading: The stores for reading keys that change, or None if updates are not encrypted.
+        best_path: The file that names the best model, or None if that model is not kept (STUDY-20).
     """
 
     chain: ServiceChain
@@ -315,7 +396,7 @@ class ServiceParts:
     scorer: Scorer
     payloads: PayloadStore
     seals: SealStore
-    held: Prunable
+    caches: Prunable
     topics: Topics
     snapshots: Snapshots
     start: Start
@@ -326,91 +407,93 @@ class ServiceParts:
     best_path: Path | None = None
 
 
-class VectorAccess:
-    """Decides who may fetch a stored vector (PRIV-19). Until ``service`` is set, only the first model is known."""
-
-    def __init__(self, genesis: Genesis, *, runs_plugins: bool) -> None:
-        self._genesis = genesis
-        # Not by the params in force: after a restart, the stores can have the state of a rule that a later plan names.
-        has_rule_states = runs_plugins and genesis.params.payloads == "encrypted"
-        self._has_secrets = has_rule_states or is_optimizer_state_private(genesis.params)
-        self.service: ValidatorService | None = None
-
-    def may_read(self, digest: bytes, credential: bytes) -> bool:
-        """Return whether the vector is public, or ``credential`` is a validator's. Any thread may call this."""
-        if not self._has_secrets or digest == self._genesis.initial_model:
-            return True
-        service = self.service
-        return service is not None and (
-            digest in service.certified_models
-            or digest in list_public_vectors(self._genesis.params, service.state.head.header)
-            or is_validator_credential(service.state, digest, credential)
-        )
-
-
 class ValidatorService:
-    """Connects one validator with its topics and its stores. The methods run on the loop.
+    """Connects one ``ValidatorNode`` with its topics and its stores. The methods run on the loop.
 
-    ``on_membership`` is called with False when the validator is neither in force nor incoming, and with True when it is
-    again. ``on_certified`` is called with each block, its parent, and the params of its round.
+    Args:
+        parts: The validator's key, scorer, stores and topics.
+        loop: The service's event loop.
+        on_membership: Called with False when the validator is neither in force nor incoming, and with True when it is
+            again.
+        on_certified: Called with each block, its parent, and the params of its round.
+
+    Raises:
+        DataError: If the file of the last sealed round is damaged.
     """
 
-    def __init__(self, parts: ServiceParts, loop: EventLoop) -> None:
+    def __init__(
+        self,
+        parts: ServiceParts,
+        loop: EventLoop,
+        *,
+        on_membership: Callable[[bool], None] = lambda _: None,
+        on_certified: OnCertified = lambda *_: None,
+    ) -> None:
+        self._parts = parts
         self._loop = loop
-        self._chain = parts.chain
         self._key = parts.identity.public_key
-        self.on_membership: Callable[[bool], None] = lambda _: None
+        self._on_membership = on_membership
+        self._on_certified = on_certified
+
         self._is_member = True
-        self._updates_topic = parts.topics.updates
-        self._payloads = parts.payloads
-        self._keep_payloads = parts.keep_payloads
-        self._snapshots = parts.snapshots
-        self._from = parts.start
-        self._updates_id = parts.topics.updates.topic_id
-        self._retention = Retention(
-            parts.held,
-            None if parts.keep_payloads else parts.payloads,
-            parts.chain.genesis.initial_model,
-            kept_steps=None,
-        )
-        self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
+        self._is_caught_up = False
+        self._has_checked_payloads = False
+        self._awaited_updates = 0
+
+        # What is measured, kept and deleted after each block.
+        start = parts.start
+        self._chain_metrics = ChainMetrics(loop.metrics, start.state, parts.chain.annotations)
+        self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
         self._traces = ValidatorTraces(loop.tracer)
-        self._outbox = Outbox(parts.topics.log)
-        log = TracedLog(self._outbox, self._traces, lambda: self.state)
-        scorer = TracedScorer(parts.scorer, self._traces)
-        self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
-        self._follower.vote_delay_ms = compute_vote_delay_ms(self._from.state.params.sync.round_timeout_ms)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
-        self._follower.subscribe(on_record=lambda step: self._checkpoints.take(step, self._follower.offset))
-        environment = Environment(self._follower, loop.scheduler, Durations(0))
-        self._recovery = LogRecovery(parts.round_path, parts.seals, parts.identity, self._follower, self._outbox, loop)
-        self._follower.subscribe(on_record=self._recovery.on_record)
-        self._node = ValidatorNode(environment, parts.identity, scorer, self._recovery, parts.reading)
-        self._follower.subscribe(on_recovery=lambda state: self._retention.on_block(state.head.header))
-        self._follower.subscribe(on_commit=self._on_commit)
-        self.on_certified: Callable[[Block, Header, ChainParams], None] = lambda *_: None
-        self._follower.subscribe(on_record=self._on_record)
-        self._follower.subscribe(on_closed=lambda state: mark("closed", state.core.height))
-        self._follower.on_failure = loop.fail
-        self._receiver = Receiver(
-            parts.payloads, loop.scheduler, self._wants, self._deliver, self._relay, self._traces.on_begun
+        self._updates_topic_id = parts.topics.updates.topic_id
+        pruned_payloads = None if parts.keep_payloads else parts.payloads
+        self._retention = Retention(parts.caches, pruned_payloads, parts.chain.genesis.initial_model, kept_steps=None)
+        self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
+
+        # The node, and its way to the log.
+        self._outbox = Outbox(parts.topics.log)
+        self._follower = LiveFollower(
+            TracedLog(self._outbox, self._traces, lambda: self.state),
+            start.state,
+            loop.scheduler,
+            start.offset,
+            choose_vote_delay_ms=_choose_vote_delay_ms,
+            on_failure=loop.fail,
         )
-        self._log = TopicReader(
+        self._recovery = LogRecovery(parts.round_path, parts.seals, parts.identity, self._follower, self._outbox, loop)
+        self._node = ValidatorNode(
+            Environment(self._follower, loop.scheduler, Durations(0)),
+            parts.identity,
+            TracedScorer(parts.scorer, self._traces),
+            seals=self._recovery,
+            reading=parts.reading,
+        )
+        self._follower.subscribe(
+            on_record=self._on_record,
+            on_refused=self._chain_metrics.on_refused,
+            on_commit=self._on_commit,
+            on_recovery=lambda state: self._retention.on_block(state.head.header),
+            on_closed=lambda state: mark("closed", state.core.height),
+        )
+
+        # The readers of both topics.
+        self._receiver = Receiver(
+            parts.payloads,
+            loop.scheduler,
+            wants=self._wants,
+            deliver=self._deliver,
+            relay=self._relay,
+            on_begun=self._traces.on_begun,
+        )
+        self._log_reader = TopicReader(
             parts.topics.log, loop.scheduler, self._follower.take, loop.fail, lambda: compute_log_pause_s(self.state)
         )
-        self._updates = TopicReader(
-            parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_pause_s
+        self._updates_reader = TopicReader(
+            parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_updates_pause_s
         )
-        loop.watchdog.watch("The reader of the log", self._log.get_progress)
-        loop.watchdog.watch("The reader of updates", self._updates.get_progress)
-        self._progress = ChainMetrics(loop.metrics, self._from.state, parts.chain.annotations)
-        self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
-        self._follower.subscribe(on_record=self._progress.on_record)
-        self._follower.subscribe(on_refused=self._progress.on_refused)
-        self._on_caught_up = _nothing
-        self._is_caught_up = False
-        self._is_looked_over = False
-        self._awaited = 0
+        loop.watchdog.watch("The reader of the log", self._log_reader.get_progress)
+        loop.watchdog.watch("The reader of updates", self._updates_reader.get_progress)
 
     @property
     def state(self) -> ChainState:
@@ -422,77 +505,133 @@ class ValidatorService:
         """The digests of the blocks' models that the validator keeps. Any thread may read them."""
         return self._retention.models
 
-    def start(self, on_caught_up: Callable[[], None]) -> None:
-        """Start to read the log. When all of its current records are read, start to read the updates topic too."""
-        self._on_caught_up = on_caught_up
-        self._loop.step = self._step
-        self._retention.on_block(self._from.state.head.header)
-        self._log.start({0: self._from.offset}, self._follower.expect)
+    def run(self, *, on_caught_up: Callable[[], None], on_stop: Callable[[], None] = _do_nothing) -> None:
+        """Read the log to its end, then receive updates and do the validator's work until the loop stops.
+
+        Args:
+            on_caught_up: Called once, when all records that the log has now have been read.
+            on_stop: Releases blocked workers when the loop has ended.
+
+        Raises:
+            FlobcError: After an error that a retry cannot fix.
+        """
+        start = self._parts.start
+        self._retention.on_block(start.state.head.header)
+        self._log_reader.start({0: start.offset}, self._follower.expect)
+
+        try:
+            self._loop.run(step=partial(self._step, on_caught_up), on_stop=on_stop)
+        finally:
+            self._log_reader.stop(STOP_S)
+            self._outbox.stop(STOP_S)
+            self._updates_reader.stop(STOP_S)
 
     def limit_steps(self, steps_per_model: int) -> None:
         """Start to delete old steps. Only the scorer loads the codec, and so knows how many are as large as a model."""
         self._retention.limit_steps(max(FEWEST_STEPS, steps_per_model))
 
-    def stop(self) -> None:
-        """Stop reading."""
-        self._log.stop(STOP_S)
-        self._outbox.stop(STOP_S)
-        self._updates.stop(STOP_S)
-
-    def _step(self) -> None:
-        """Start what the validator has to do.
-
-        Do nothing before the log is read, because the log may show that the work is done.
-        """
-        if not self._follower.caught_up:
+    def _step(self, on_caught_up: Callable[[], None]) -> None:
+        """Start what the validator has to do. The loop calls this after every event."""
+        if not self._follower.caught_up:  # the rest of the log may show that the work is done
             return
-        state = self._follower.state
-        self._from.require_proof(state)  # first, because a wrong offset looks like a log that has lost records
+
+        state = self.state
+        self._parts.start.require_proof(state)  # first, because a wrong offset looks like a log that has lost records
         if not self._recovery.restore_log():
             return
+
         if not self._is_caught_up:
             self._is_caught_up = True
-            self._progress.start_counting()
-            self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
-            is_unconfirmed = self._key in list_unconfirmed(state)
-            if is_unconfirmed or not takes_part(state, self._key):
-                # It will judge only updates from after it has confirmed a plan (CHAIN-15).
-                self._updates.rewind(self._updates_topic.ends)
-            self._updates.start(self._from.updates)
-            self._on_caught_up()
+            self._chain_metrics.start_counting()
+            self._start_receiving()
+            on_caught_up()
             logger.info("caught up at height %d", state.height)
+
         with suppress(OSError):  # the next seal reports a full disk, and is tried again
             self._recovery.store_newest()
-        if takes_part(state, self._key) != self._is_member:
-            self._is_member = not self._is_member
-            self.on_membership(self._is_member)
+
+        is_member = takes_part(state, self._key)
+        if is_member != self._is_member:
+            self._is_member = is_member
+            self._on_membership(is_member)
+
         self._stop_height.note_trainers(state)
-        if not self._is_looked_over or self._stop_height.is_reached(state.height):
+        if not self._has_checked_payloads or self._stop_height.is_reached(state.height):
             return
-        if self._chain.allows_work(state, self._loop.fail):
+        if self._parts.chain.allows_work(state, self._loop.fail):
             self._node.step()
+
+    def _start_receiving(self) -> None:
+        """Check the payloads that were stored before this start, and start to read the updates topic."""
+
+        def on_checked(headers: list[UpdateHeader]) -> None:
+            self._has_checked_payloads = True
+            self._deliver(headers)
+
+        self._loop.scheduler.submit("check payloads", self._check_stored_payloads, 0, on_checked)
+
+        is_unconfirmed = self._key in list_unconfirmed(self.state)
+        if is_unconfirmed or not takes_part(self.state, self._key):
+            # It will judge only updates from after it has confirmed a plan (CHAIN-15).
+            self._updates_reader.rewind(self._parts.topics.updates.ends)
+        self._updates_reader.start(self._parts.start.updates)
+
+    def _check_stored_payloads(self) -> list[UpdateHeader]:
+        """Return the headers of stored payloads that may still be voted on or aggregated. A worker runs this.
+
+        Delete damaged payloads: a power failure may have damaged the newest ones. Also delete payloads of settled
+        updates, unless they must be kept. After a restart, the class ``Retention`` does not know these updates.
+        """
+        payloads = self._parts.payloads
+        intact = []
+        for header in payloads.list_headers():
+            update = compute_update_id(header)
+            if not self._wants(header):
+                if not self._parts.keep_payloads:
+                    payloads.drop([update])
+                continue
+
+            payload = get_if_intact(payloads.get, update)
+            if payload is not None and is_genuine(payload):
+                intact.append(header)
+            else:
+                payloads.drop([update])
+        return intact
 
     def _wants(self, header: UpdateHeader) -> bool:
         """Return whether an update may still be voted on, or is part of a round that waits for its certificate."""
-        state = self._follower.state
+        state = self.state
         if not takes_part(state, self._key):
             return False
-        last = state.closed or state.scoring
-        return (last is not None and header.update_id in last.body.updates) or is_wanted(state, header)
+
+        uncertified = state.closed or state.scoring
+        is_in_round = uncertified is not None and header.update_id in uncertified.body.updates
+        return is_in_round or is_wanted(state, header)
+
+    def _deliver(self, headers: list[UpdateHeader]) -> None:
+        """Pass updates whose payloads are stored to the node."""
+        self._loop.metrics.add("flobc_updates_received_total", len(headers))
+        self._loop.metrics.add("flobc_update_received_bytes_total", sum(header.size_bytes for header in headers))
+        for header in headers:
+            mark("received", header.base_height + 1)
+            self._traces.on_received(compute_update_id(header), header.size_bytes)
+            self._retention.on_update(header)
+
+        self._node.on_payloads(headers)
 
     def _relay(self, request: Request) -> None:
-        """Append to the log a member's request, for example to join the chain or to leave it.
+        """Append a member's request to the log, for example to join the chain or to leave it.
 
-        Duplicates from several validators are harmless.
-
-        Requests that the chain would refuse are dropped. Otherwise anyone could fill the log with them.
+        Duplicates from several validators are harmless. Requests that the chain would refuse are dropped, because
+        anyone could fill the log with them.
         """
         if isinstance(request, Announcement):  # a trainer that has left cannot repeat it, so the node keeps it
             self._node.on_announcement(request)
             return
-        if self._key not in self._follower.state.validators or not self._has_room(request):
+        if self._key not in self.state.validators or not self._has_room(request):
             return
-        step = take_record(self._follower.state, encode_record(request))
+
+        step = take_record(self.state, encode_record(request))
         if step.broken is None:
             self._follower.publish(step.record)
         else:
@@ -507,63 +646,46 @@ class ValidatorService:
         follower = self._follower
         if not isinstance(request, Join):
             return not follower.is_waiting(type(request))
-        is_free = follower.count_waiting(Join) < count_free_places(follower.state)
-        return is_free and not follower.is_waiting(Join, request.trainer)
 
-    def _list_intact(self) -> list[UpdateHeader]:
-        """Return the headers of stored payloads that may still be voted on or aggregated.
+        has_free_place = follower.count_waiting(Join) < count_free_places(follower.state)
+        return has_free_place and not follower.is_waiting(Join, request.trainer)
 
-        Delete damaged payloads: a power failure may have damaged the newest ones. Also delete payloads of settled
-        updates, unless they must be kept. After a restart, the class ``Retention`` does not know these updates.
-        """
-        sound = []
-        for header in self._payloads.list_headers():
-            if not self._wants(header):
-                if not self._keep_payloads:
-                    self._payloads.drop([compute_update_id(header)])
-                continue
-            payload = get_if_intact(self._payloads.get, compute_update_id(header))
-            if payload is not None and is_genuine(payload):
-                sound.append(header)
-            else:
-                self._payloads.drop([compute_update_id(header)])
-        return sound
-
-    def _deliver_all(self, headers: list[UpdateHeader]) -> None:
-        self._is_looked_over = True
-        self._deliver(headers)
-
-    def _deliver(self, headers: list[UpdateHeader]) -> None:
-        self._loop.metrics.add("flobc_updates_received_total", len(headers))
-        self._loop.metrics.add("flobc_update_received_bytes_total", sum(header.size_bytes for header in headers))
-        for header in headers:
-            mark("received", header.base_height + 1)
-            self._traces.on_received(compute_update_id(header), header.size_bytes)
-            self._retention.on_update(header)
-        self._node.on_payloads(headers)
-
-    def _get_pause_s(self) -> float:
+    def _get_updates_pause_s(self) -> float:
         """Return the pause between two reads of the updates topic. Any thread may call this."""
-        longest_s = compute_vote_delay_ms(self.state.params.sync.round_timeout_ms) / 1000  # far below the deadline
-        return min(compute_updates_pause_s(self._awaited - self._node.held_updates), longest_s)
+        longest_s = _choose_vote_delay_ms(self.state) / 1000  # far below the deadline
+        return min(compute_updates_pause_s(self._awaited_updates - self._node.held_updates), longest_s)
 
     def _on_record(self, step: Step) -> None:
-        if step.committed is not None and self._best is not None:
-            self._best.on_block(step.before.head.certified_header, step.committed.certified_header)
+        self._checkpoints.take(step, self._follower.offset)
+        self._recovery.on_record(step)
+
         if step.committed is not None:
-            self.on_certified(step.committed, step.before.head.header, step.before.params)
+            parent = step.before.head
+            if self._best is not None:
+                self._best.on_block(parent.certified_header, step.committed.certified_header)
+            self._on_certified(step.committed, parent.header, step.before.params)
+
+        self._chain_metrics.on_record(step)
 
     def _on_commit(self, state: ChainState) -> None:
         self._retention.on_block(state.head.header)
-        self._awaited = get_target(state.params.sync, state.round_view) or 0
-        self._follower.vote_delay_ms = compute_vote_delay_ms(state.params.sync.round_timeout_ms)
-        if self._is_caught_up:
-            self._retention.on_commit(state)
-            self._receiver.forget_unwanted()
-            shown = (state.height, len(state.head.accepted), state.head_digest.hex()[:SHOWN_DIGITS])
-            linked = list_trace_ids(self._traces.updates.list_accepted(state.head))
-            extra = {"height": state.height, "trace": self._traces.blocks.get(state.height), "linked_trace_ids": linked}
-            logger.info("block %d: %d accepted, head %s", *shown, extra=extra)
-            if self._checkpoints.newest is not None:
-                positions = self._receiver.get_positions()
-                self._snapshots.save(Snapshot(self._checkpoints.newest, positions, self._updates_id))
+        self._awaited_updates = get_target(state.params.sync, state.round_view) or 0
+        if not self._is_caught_up:
+            return
+
+        self._retention.on_commit(state)
+        self._receiver.forget_unwanted()
+        self._log_block(state)
+
+        checkpoint = self._checkpoints.newest
+        if checkpoint is not None:
+            self._parts.snapshots.save(Snapshot(checkpoint, self._receiver.get_positions(), self._updates_topic_id))
+
+    def _log_block(self, state: ChainState) -> None:
+        head = state.head_digest.hex()[:SHOWN_DIGITS]
+        extra = {
+            "height": state.height,
+            "trace": self._traces.blocks.get(state.height),
+            "linked_trace_ids": list_trace_ids(self._traces.updates.list_accepted(state.head)),
+        }
+        logger.info("block %d: %d accepted, head %s", state.height, len(state.head.accepted), head, extra=extra)

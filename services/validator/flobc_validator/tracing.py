@@ -44,6 +44,7 @@ class ValidatorTraces:
         self.updates.note(update, entry.traces[0] if entry.traces else "")
         span = self.tracer.start("receive", self.updates.get(update), update=update.hex())
         self.updates.note(update, span.trace)  # if the update came without a trace, this span starts one
+
         self._receiving[update] = span
         if len(self._receiving) > MAX_KNOWN:
             self._receiving.popitem(last=False)
@@ -109,10 +110,12 @@ class TracedLog:
         """Append a record. The record's spans end when Kafka acknowledges the record."""
         if value[0] not in (VOTES, READY, SEAL):
             return self._outbox.append(key, value)
+
         message = decode_record(value)
         spans = list(self._start(message))
         # An update's trace travels only with its header. With each vote, it would take 70 times the vote's bytes.
         sent = spans[: len(message.headers)] if isinstance(message, VoteBatch) else spans
+
         answer = self._outbox.append(key, value, [span.trace for span in sent])
         answer.add_done_callback(lambda done: _end(spans, done))
         return answer

@@ -17,10 +17,16 @@ logger = logging.getLogger(__name__)
 
 
 class TriggerMonitor:
-    """Reports backdoors in the log, in a metric, and in the file ``path``. The methods run on the loop.
+    """Reports backdoors in the log, in a metric, and in a file. The methods run on the loop.
 
-    ``measure`` gets a model's digest, and runs on a worker thread. One test runs at a time, and then that of the newest
-    block. So a validator that reads an old log does not test every model in it.
+    One test runs at a time, and then that of the newest block. So a validator that reads an old log does not test
+    every model in it.
+
+    Args:
+        measure: Returns what the triggers do to the model with a digest. It runs on a worker thread.
+        scheduler: Runs the tests.
+        meter: Receives the largest effect of any trigger.
+        path: The file that lists the backdoors in the newest tested model. It exists only while there are any.
     """
 
     def __init__(
@@ -65,12 +71,14 @@ class TriggerMonitor:
     def _report(self, height: int, results: Sequence[TriggerResult]) -> None:
         if results:  # without names, because more people can read metrics than logs
             self._meter.set("flobc_trigger_effect_ratio", max(item.effect for item in results))
+
         found = describe_backdoors(results)
         for name in sorted(found.keys() - self._found):
             logger.error("Block %d: %s", height, found[name])
         for name in sorted(self._found - found.keys()):
             logger.info("Block %d: the effect of the trigger %s is small again.", height, name)
         self._found = set(found)
+
         with contextlib.suppress(OSError):  # other parts report a full disk
             if found:
                 self._path.write_text("".join(f"Block {height}: {sentence}\n" for sentence in found.values()))

@@ -103,14 +103,15 @@ class Round:
         self.log: list[bytes] = []
         self._executor = ThreadPoolExecutor(1)
         self.clock = VirtualScheduler(self._executor)
-        self.followers = [LiveFollower(self, chain.state, self.clock) for _ in chain.validators[dishonest:]]
+        self.followers = [
+            LiveFollower(self, chain.state, self.clock, choose_vote_delay_ms=lambda _: 500)
+            for _ in chain.validators[dishonest:]
+        ]
         durations = Durations(0, spread_ppm=0, score_ms=1, evaluate_ms=1)
         self.nodes = [
             ValidatorNode(Environment(follower, self.clock, durations), who, cast(Scorer, EqualScorer()), MemorySeals())
             for follower, who in zip(self.followers, chain.validators[dishonest:], strict=True)
         ]
-        for follower in self.followers:
-            follower.vote_delay_ms = 500
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
         entry = Entry(0, len(self.log), value)

@@ -90,11 +90,14 @@ class Trainer:
         self.scheduler = HandScheduler()
         self.follower = LightFollower(CHAIN.genesis, ledger, self.scheduler, CHAIN.genesis.trainers)
         self.told: list[ChainState] = []
-        self.follower.on_block = self.told.append
+        self.published: list[bytes] = []
+
+    def start(self) -> None:
+        self.follower.start(on_block=self.told.append, on_publish=self.published.append)
 
     def live(self, blocks: int = ROUNDS) -> None:
         """Follow until so many blocks were told."""
-        self.follower.start()
+        self.start()
         try:
             assert self.scheduler.run_until(lambda: len(self.told) >= blocks), "no further block came"
         finally:
@@ -202,7 +205,7 @@ def test_follows_from_the_genesis() -> None:
 def test_its_state_moves_on_the_loop_alone() -> None:
     trainer = Trainer(Ledger([], []))
     before = trainer.follower.state
-    trainer.follower.start()
+    trainer.start()
     assert trainer.scheduler.run_until(lambda: not trainer.scheduler._ready.empty())
     assert trainer.follower.state is before
     assert trainer.scheduler.run_until(lambda: bool(trainer.told))
@@ -294,14 +297,14 @@ def test_a_stop_does_not_wait_for_the_next_try(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_what_a_trainer_has_to_say_goes_another_way_than_the_log() -> None:
-    follower = Trainer(Ledger([], [])).follower
+    trainer = Trainer(Ledger([], []))
+    trainer.live(blocks=1)
+    follower = trainer.follower
     seal = CHAIN.blocks[0].certificate[0]
-    said: list[bytes] = []
-    follower.on_publish = said.append
     before = follower.state
     assert not follower.is_waiting(type(seal))
     assert not follower.publish(encode_record(seal))
-    assert said == [encode_record(seal)]
+    assert trainer.published == [encode_record(seal)]
     assert follower.state is before
 
 

@@ -37,7 +37,9 @@ class Scene:
     def __init__(self, chain: Chain, topic: Topic | None = None) -> None:
         self.scheduler = HandScheduler()
         self.topic = topic or MemoryBroker().open("log")
-        self.follower = LiveFollower(self.topic, build_initial_state(chain.genesis), self.scheduler)
+        self.failures: list[FlobcError] = []
+        state = build_initial_state(chain.genesis)
+        self.follower = LiveFollower(self.topic, state, self.scheduler, on_failure=self.failures.append)
         self.follower.expect(self.topic.ends())
         self.told: list[tuple[str, int]] = []
         self.refused: list[bytes] = []
@@ -214,14 +216,12 @@ def test_a_failed_answer_is_told_after_the_delay_it_asks_for_and_not_again() -> 
 def test_an_answer_that_no_trying_again_can_mend_is_handed_on() -> None:
     topic = SilentTopic()
     scene = Scene(CHAIN, topic)
-    failures: list[FlobcError] = []
-    scene.follower.on_failure = failures.append
     scene.follower.publish(CHAIN.log[0])
     error = UsageError("Kafka refuses it.")
     topic.answers[0].set_exception(error)
-    assert failures == [], "answers come on another thread and only post"
+    assert scene.failures == [], "answers come on another thread and only post"
     scene.scheduler.run()
-    assert failures == [error]
+    assert scene.failures == [error]
 
 
 def test_a_late_answer_for_an_old_record_leaves_the_new_one_waiting() -> None:

@@ -304,8 +304,7 @@ def score_alone(
     FileModels(directory / "models").put(prepared.genesis.initial_model, prepared.initial_model)
     settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
     told: list[str | None] = []
-    processes = ScoringProcesses(settings, prepared.genesis, metrics)
-    processes.on_nonfinite_loss = told.append
+    processes = ScoringProcesses(settings, prepared.genesis, metrics, on_nonfinite_loss=told.append)
     try:
         yield processes, EvaluateBase(0, prepared.genesis.initial_model), told
     finally:

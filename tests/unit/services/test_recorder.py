@@ -80,16 +80,17 @@ class Simulation:
     def unwatched(self) -> LedgerStores:
         return LedgerStores(self.blocks, self.states, self.models, self.checkpoints, self.steps, self.index)
 
-    def build_recorder(self, loop: EventLoop, on_recorded: Callable[[int], None]) -> Recorder:
-        return Recorder(self.stores, ModelHistory(self.chain.genesis, self.stores, self), loop, on_recorded)
+    def build_recorder(self, loop: EventLoop, on_recorded: Callable[[int], None], **callbacks: Any) -> Recorder:
+        models = ModelHistory(self.chain.genesis, self.stores, self)
+        return Recorder(self.stores, models, loop, on_recorded, **callbacks)
 
     def has_model(self, block: Block) -> bool:
         """Whether a block's model follows from the stores alone."""
         nobody = SteppedChain()
         return ModelHistory(self.chain.genesis, self.unwatched, nobody).get(block.header.model) is not None
 
-    def open_history(self, log: Topic) -> Pruner:
-        """A ledger's history, whose own calls never fail."""
+    def open_pruner(self, log: Topic) -> Pruner:
+        """A ledger's pruner, whose own calls never fail."""
         return Pruner(self.chain.genesis, self.unwatched, log, lambda: None)
 
     def get_model(self, digest: bytes) -> NDArray[np.float32] | None:
@@ -161,16 +162,19 @@ def hand_loop() -> Iterator[HandLoop]:
     loop._executor.shutdown()
 
 
-def build_service(simulation: Simulation, loop: HandLoop) -> tuple[LedgerService, Callable[[], None]]:
-    """A ledger at the beginning of its chain's log, and what lets it read all of it."""
-    broker = MemoryBroker()
-    topics = Topics(broker.open("log"), broker.open("updates"))
+def build_service(simulation: Simulation, loop: HandLoop, **callbacks: Any) -> tuple[LedgerService, Callable[[], None]]:
+    """A ledger at the beginning of its chain's log, and a function that lets it read the whole log."""
+    log = MemoryBroker().open("log")
     for record in simulation.chain.log:
-        topics.log.append(b"", record)
-    recorder = simulation.build_recorder(loop, simulation.recorded.append)
-    history = simulation.open_history(topics.log)
-    service = LedgerService(topics.log, recorder, loop, history, history.find_start())
-    return service, lambda: service._on_log(topics.log.read(0.0))
+        log.append(b"", record)
+
+    stores = simulation.stores
+    models = ModelHistory(simulation.chain.genesis, stores, simulation)
+    pruner = simulation.open_pruner(log)
+    service = LedgerService(
+        log, stores, models, pruner, pruner.find_start(), loop, on_recorded=simulation.recorded.append, **callbacks
+    )
+    return service, lambda: service._on_log(log.read(0.0))
 
 
 def record_all(simulation: Simulation, seconds: int = 60) -> None:
@@ -202,16 +206,15 @@ def test_a_running_ledger_learns_each_step_from_the_locked_round_before_its_bloc
     """ROUND-14."""
     simulation = Simulation(LONG)
     announced: list[tuple[int, bytes]] = []
+
+    def note(step: bytes) -> None:
+        state = service._follower.state
+        assert len(state.closed.readys) >= get_quorum(len(state.validators))
+        announced.append((state.height + 1, step))
+
     with hand_loop() as loop:
-        service = build_service(simulation, loop)[0]
-        service._progress.start_counting()
-
-        def note(step: bytes) -> None:
-            state = service._follower.state
-            assert len(state.closed.readys) >= get_quorum(len(state.validators))
-            announced.append((state.height + 1, step))
-
-        service.on_step_locked = note
+        service, _ = build_service(simulation, loop, on_step_locked=note)
+        service._on_ends({0: 0})
         follow(loop, LONG.log, service, RETRY_MS)
     assert announced == [(block.height, block.header.model_step) for block in LONG.blocks]
 
@@ -349,8 +352,7 @@ def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
     simulation, told = Simulation(), []
     first, second, third = simulation.chain.blocks
     with hand_loop() as loop:
-        recorder = simulation.build_recorder(loop, simulation.recorded.append)
-        recorder.on_behind = lambda: told.append("behind")
+        recorder = simulation.build_recorder(loop, simulation.recorded.append, on_behind=lambda: told.append("behind"))
         for block in (first, second):
             recorder.add(block, _find_state(block))
         loop.scheduler.run()
@@ -436,14 +438,13 @@ def test_real_threads_write_one_chain() -> None:
             if height == ROUNDS:
                 loop.stop()
 
-        recorder = Recorder(stores, ModelHistory(LONG.genesis, stores, HELD), loop, on_recorded)
-        history = simulation.open_history(topics.log)
-        service = LedgerService(topics.log, recorder, loop, history, history.find_start())
-        service.start(lambda: None)
+        models = ModelHistory(LONG.genesis, stores, HELD)
+        pruner = simulation.open_pruner(topics.log)
+        service = LedgerService(topics.log, stores, models, pruner, pruner.find_start(), loop, on_recorded=on_recorded)
         for record in LONG.log:
             topics.log.append(b"", record)
-        loop.run()
-        service.stop()
+
+        service.run()
         assert heights == list(range(1, ROUNDS + 1))
         done[number].set()
 
@@ -478,8 +479,7 @@ def test_says_when_it_has_read_all_that_was_there() -> None:
     simulation = Simulation()
     told: list[str] = []
     with hand_loop() as loop:
-        service, read = build_service(simulation, loop)
-        service._on_caught_up = lambda: told.append("caught up")
+        service, read = build_service(simulation, loop, on_caught_up=lambda: told.append("caught up"))
         service._on_ends({0: 1})
         assert told == []
         read()

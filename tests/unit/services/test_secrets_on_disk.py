@@ -30,16 +30,16 @@ def list_names(data: Path) -> list[str]:
     return [path.name for path in (data / "secrets").iterdir()]
 
 
-@pytest.mark.parametrize("keeps", [{"keep_updates": True}, {"keep_payloads": True}])
-def test_secrets_go_when_updates_are_no_longer_kept(tmp_path: Path, keeps: dict[str, bool]) -> None:
+@pytest.mark.parametrize("options", [{"keep_updates": True}, {"keep_payloads": True}])
+def test_secrets_go_when_updates_are_no_longer_kept(tmp_path: Path, options: dict[str, bool]) -> None:
     """PRIV-8"""
-    reading = open_stores(build_settings(tmp_path, **keeps), GENESIS)[3]
+    reading = open_stores(build_settings(tmp_path, **options), GENESIS).reading
     assert reading is not None
     assert reading.secrets is not None
     reading.secrets.put(build_payload().header, bytes(32))
-    open_stores(build_settings(tmp_path, **keeps), GENESIS)
+    open_stores(build_settings(tmp_path, **options), GENESIS)
     assert len(list_names(tmp_path)) == 1
-    reading = open_stores(build_settings(tmp_path), GENESIS)[3]
+    reading = open_stores(build_settings(tmp_path), GENESIS).reading
     assert reading is not None
     assert reading.secrets is None
     assert len(list_names(tmp_path)) == 1  # a validator that then refuses the genesis has lost nothing

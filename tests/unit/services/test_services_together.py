@@ -231,5 +231,5 @@ def test_a_validator_that_comes_back_drops_what_was_settled_before(simulation: S
     simulation.start_validator(3)
     height = simulation.blocks.height
     simulation.wait_for_height(height + 2)
-    wait_until(lambda: simulation.validators[3][1]._is_looked_over, "its look at what it held")
+    wait_until(lambda: simulation.validators[3][1]._has_checked_payloads, "its look at what it held")
     assert (simulation.validator_payloads[3].get(update) is not None) == keeps

@@ -18,13 +18,12 @@ from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import RemoteProtocolError
 from flobc.node.batched_training import BatchedTraining
-from flobc.node.light_follower import LightFollower
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Status, UpdateHeader, decode_record
-from flobc.runtime.event_loop import UPDATE_PARTITIONS, Topics
-from flobc_trainer.service import TrainerHost, TrainerService
+from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
+from flobc_trainer.service import TrainerService
 from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
-from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.selection import slow_except
 from tests.support.services import ENDLESS_MS, TASK, Service, ServiceSimulation, SilentUpdates
 from tests.support.settings import make_settings
@@ -74,10 +73,10 @@ def require_no_conflict(simulation: ServiceSimulation) -> None:
     assert not any(block.body.evidence for block in simulation.get_blocks())
 
 
-@pytest.mark.parametrize("joint", slow_except([False, True], True))
+@pytest.mark.parametrize("batched", slow_except([False, True], True))
 @pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], indirect=True)
-def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulation, joint: bool) -> None:
-    simulation.start_trainers(TRAINERS, joint=joint)
+def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulation, batched: bool) -> None:
+    simulation.start_trainers(TRAINERS, batched=batched)
     simulation.wait_for_height(2)
     keys = {identity.public_key for identity in simulation.prepared.trainers}
     assert {header.trainer for header in list_headers(simulation) if header.base_height == 0} == keys
@@ -228,15 +227,12 @@ def test_trainers_that_are_told_to_end_before_kafka_comes_end(
     caplog.set_level(logging.WARNING)
     simulation.broker.set_away(True)
 
-    def build(loop):  # type: ignore[no-untyped-def]
-        ledger = MemoryLedgerPeer(simulation.genesis, simulation.blocks, simulation.states, simulation.models)
-        follower = LightFollower(simulation.genesis, ledger, loop.scheduler)
-        TrainerHost(simulation.open_topics().updates, follower, loop)
-        keeps = [simulation.open_storage(index).signed for index in TRAINERS]
-        ended.append(not recall_headers(keeps, follower.state.chain, simulation.open_topics().updates, loop))
-        return ledger.close
+    def run(loop: EventLoop) -> None:
+        signed = [simulation.open_storage(index).signed for index in TRAINERS]
+        chain = get_chain_id(simulation.genesis)
+        ended.append(not recall_headers(signed, chain, simulation.open_topics().updates, loop))
 
-    service = Service(build)
+    service = Service(run)
     wait_until(lambda: "Kafka is not ready" in caplog.text, "waiting for Kafka")
     service.stop()
     assert ended == [True]
@@ -268,7 +264,7 @@ def test_a_trainer_counts_work_that_misses_its_round(
         monkeypatch.setattr(BatchedTraining, "start", lambda _: None)
     send = TrainerService._send
     monkeypatch.setattr(TrainerService, "_send", lambda self, *rest: self.key == late or send(self, *rest))
-    simulation.start_trainers((0,), joint=True)
+    simulation.start_trainers((0,), batched=True)
     simulation.start_trainers((1, 2))
     name = f'flobc_updates_late_total{{reason="{reason}"}}'
     wait_until(lambda: read_metrics(simulation).get(name), "a late update")
