@@ -13,6 +13,7 @@ from unittest.mock import patch
 from flobc.adapters.filesystem.site_requests import SiteFiles
 from flobc.adapters.prometheus import Metrics
 from flobc.protocol.encoding import compute_digest
+from flobc.runtime.connection_monitor import ConnectionMonitor, list_certificate_files
 from flobc.runtime.credentials import KafkaAccess
 from flobc.studies.rules.presence import HEARTBEAT_S, OFFLINE_S
 from flobc.studies.site.directory import SiteDirectory, create_site
@@ -24,7 +25,7 @@ from flobc.study_proof.federation import build_federation_file
 from flobc_site.board_link import BoardLink
 from flobc_site.job import Job
 from flobc_site.presence_link import PresenceLink
-from flobc_site.service import SiteService
+from flobc_site.service import KafkaLinks, SiteService
 from tests.support.memory_topics import MemoryBroker
 from tests.support.studies import NAMES, PASSED, build_proposal
 from tests.support.waiting import start, wait_until
@@ -105,6 +106,7 @@ class MemorySite:
         self.stop()
         self.runner.running.clear()
         self.runner.jobs.clear()
+
         self.link = BoardLink(lambda: self._sites.broker.open("board"), self._sites.federation)
         self.presence = PresenceLink(
             lambda: self._sites.broker.open("heartbeats"),
@@ -112,9 +114,11 @@ class MemorySite:
             self._sites.federation,
             lambda: self._sites.now_s,
         )
-        ports = (self.link, self.presence, self.runner, self.files)
         self.metrics = Metrics()
-        self.service = SiteService(self.directory, self._sites.federation, self.kafka, ports, self.metrics)
+        monitor = ConnectionMonitor(self.metrics, list_certificate_files(self.kafka))
+        links = KafkaLinks(self.kafka, self.link, self.presence, monitor)
+
+        self.service = SiteService(self.directory, self._sites.federation, links, self.runner, self.files, self.metrics)
         self.link.start()
 
     def stop(self):
@@ -160,6 +164,7 @@ class MemorySites(dict):
         self.now_s = int(time.time())
         self.numbers = itertools.count()
         self.federation = federation
+        self.is_away = False
 
     def add(self, name, dataset="", slots=2):
         card = create_site(self.folder / name, name, f"{name}.example.org:7000", {"patients": "/patients"}, slots)
@@ -200,7 +205,7 @@ class MemorySites(dict):
         return site
 
     def _wait_for_links(self):
-        def is_current(link, records):
+        def has_caught_up(link, records):
             return link.is_idle and link.board is not None and link.position == records
 
         def have_read():
@@ -210,11 +215,11 @@ class MemorySites(dict):
             if not is_idle:  # a link sends between two reads
                 self.broker.interrupt_reads()
             records = self.broker.open("board").ends()[0]
-            return is_idle and all(is_current(site.link, records) and not site.link.problem for site in self.values())
+            return is_idle and all(
+                has_caught_up(site.link, records) and not site.link.problem for site in self.values()
+            )
 
         wait_until(have_read)
-
-    is_away = False
 
     def set_away(self, is_away):
         self.is_away = is_away

@@ -25,10 +25,14 @@ ALLOWED_HOST = ValueType("HOST", "a host such as example.org, *.example.org or e
 
 
 def is_allowed(address: str, hosts: Iterable[str]) -> bool:
-    """Return whether one of the parsed entries matches ``host:port``, which must be in small letters.
+    """Return whether one of the parsed entries matches ``host:port``, which must be in lower case.
 
     Examples:
         >>> [is_allowed(address, ["*.example.org:443"]) for address in ("a.b.example.org:443", "example.org:443")]
         [True, False]
     """
-    return any(re.fullmatch(_NAME.join(map(re.escape, host.split("*"))), address) for host in hosts)
+    for host in hosts:
+        literal_parts = map(re.escape, host.split("*"))
+        if re.fullmatch(_NAME.join(literal_parts), address):
+            return True
+    return False

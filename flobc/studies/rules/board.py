@@ -1,5 +1,9 @@
 """The board's state, as a pure function of its records (STUDY-7).
 
+The board is the Kafka topic on which a federation's members publish signed records: proposals, answers, reports and
+changes of membership. ``apply_record`` takes one record and returns the next state. It only counts an invalid record,
+and a quota limits what each member can make the others store.
+
 The board's operator can drop, repeat and reorder records, differently for each reader. So the board only tells a site
 what there is to decide. What protects the site is in its own state (``consent.py``).
 """
@@ -45,14 +49,14 @@ MAX_OPEN_PROPOSALS = 8
 QUOTA_BYTES = MAX_OPEN_PROPOSALS * MAX_RECORD_BYTES
 """One member alone can make the others keep this much. The largest series fits."""
 MAX_REASON_BYTES = 10_000
-"""Of the record of a Status or a Stop. A reason can name all members of the largest federation."""
+"""The largest body of a Status or a Stop. Its reason can name all members of the largest federation."""
 _LEAST_CHARGE_BYTES = 4 * MAX_REASON_BYTES
 """A proposal pays for its proposer's statuses and Stop, which no quota may prevent."""
 
 Defect = Literal["oversized", "excessive", "malformed", "forged", "replayed", "invalid", "unknown"]
 """Why a record has no effect.
 
-An ``excessive`` one is beyond its sender's quota. The kind of an ``unknown`` one only a later release can have.
+An ``excessive`` record is beyond its sender's quota. An ``unknown`` record has a kind that a later release has added.
 """
 
 
@@ -123,7 +127,9 @@ class Board:
     def find_study(self, name: str) -> BoardStudy | None:
         """Return the study with this name, or None. Only a cancelled study's name can be used again."""
         named = [study for study in self.studies.values() if study.proposed.proposal.name == name]
-        return max(reversed(named), key=lambda study: study.cancellation is None, default=None)
+        not_cancelled = [study for study in named if study.cancellation is None]
+        candidates = not_cancelled or named
+        return candidates[-1] if candidates else None
 
     def list_unanswerable(self) -> dict[bytes, OtherVersion]:
         """Return the unreadable studies that a steward should see: each proposer's newest that it has not stopped."""
@@ -136,9 +142,13 @@ class Board:
     def list_earlier(self, study: ProposedStudy) -> Iterator[StartedStudy]:
         """Yield the study that delivered this one's first model, the study before that one, and so on."""
         order = list(self.studies)
-        while (start := study.proposal.start) and (earlier := self.find_study(start.study)) and earlier.started:
+        while study.proposal.start is not None:
+            earlier = self.find_study(study.proposal.start.study)
+            if earlier is None or earlier.started is None:
+                return
             if study.id in order and order.index(earlier.proposed.id) >= order.index(study.id):
                 return  # studies that share a name could lead in a circle
+
             yield earlier.started
             study = earlier.proposed
 
@@ -152,28 +162,31 @@ def apply_record(board: Board, data: bytes) -> Board:
     """Return the state after a record. Any bytes are allowed: an invalid record is only counted."""
     if len(data) > MAX_RECORD_BYTES:
         return _ignore(board, "oversized", f"the record has {len(data)} bytes")
+
     try:
         record = decode(BoardRecord, data)
         is_member = any(version.find_card(record.site) for version in board.federation.versions)
         if not (is_member and verify_record(record, board.federation.id)):
-            return _ignore(
-                _name_report(board, record, "forged"), "forged", "no member signed the record for this federation"
-            )
+            noted = _note_ignored_report(board, record, "forged")
+            return _ignore(noted, "forged", "no member signed the record for this federation")
         if record.digest in board.seen:
             return _ignore(board, "replayed", "the board already has the record")
         if record.kind not in (*_KINDS, Report.__name__):
             return _ignore(board, "unknown", "the record is of a kind that this release does not know")
+
         after = _charge(_apply_body(board, record), record)
     except _QuotaError as error:
         return _ignore(board, "excessive", str(error))
     except IgnoredReportError as error:
-        return _ignore(_name_report(board, record, error.defect), "invalid", str(error))
+        return _ignore(_note_ignored_report(board, record, error.defect), "invalid", str(error))
     except RemoteProtocolError as error:
         return _ignore(board, "malformed", str(error))
     except UsageError as error:
         return _ignore(board, "invalid", str(error))
+
     # Records without an effect need no protection from replays, and could be sent without end.
-    return replace(after, seen=board.seen if after is board else board.seen | {record.digest}, last_problem=None)
+    seen = board.seen if after is board else board.seen | {record.digest}
+    return replace(after, seen=seen, last_problem=None)
 
 
 def count_charge(record: BoardRecord) -> int:
@@ -182,25 +195,33 @@ def count_charge(record: BoardRecord) -> int:
 
 
 def _charge(board: Board, record: BoardRecord) -> Board:
-    """Charge a valid record that nobody has asked for, or free a study on which another member has reported.
+    """Charge an unsolicited record to its sender, or refund a study on which another member has reported.
 
     The board has no clock on which all agree, so only the others' work or approval renews a quota. Approvals of
     versions have their own, so that a member can always help to renew the one for its studies.
     """
     if record.kind == Proposal.__name__:
-        study = record.digest
-    elif record.kind == Change.__name__ and record.site in board.approvals:
-        study = None
-    elif record.kind == Report.__name__ and (paid := [each for each in board.charges if each.study == record.study]):
-        if paid[0].site != record.site:
-            return replace(board, charges=tuple(each for each in board.charges if each not in paid))
-        study = record.study
-    else:
+        return _add_charge(board, Charge(record.site, record.digest, count_charge(record)))
+    if record.kind == Change.__name__ and record.site in board.approvals:
+        return _add_charge(board, Charge(record.site, None, count_charge(record)))
+    if record.kind != Report.__name__:
         return board
-    charges = (*board.charges, Charge(record.site, study, count_charge(record)))
-    alike = (each for each in charges if each.site == record.site and (each.study is None) == (study is None))
-    if sum(each.size_bytes for each in alike) > QUOTA_BYTES:
-        name = board.federation.newest.get_card(record.site).name
+
+    paid = [charge for charge in board.charges if charge.study == record.study]
+    if not paid:
+        return board
+    proposer = paid[0].site
+    if record.site == proposer:
+        return _add_charge(board, Charge(record.site, record.study, count_charge(record)))
+    return replace(board, charges=tuple(charge for charge in board.charges if charge not in paid))
+
+
+def _add_charge(board: Board, new: Charge) -> Board:
+    """Add a charge, or raise ``_QuotaError`` if it exceeds its sender's quota."""
+    charges = (*board.charges, new)
+    same_quota = (each for each in charges if each.site == new.site and (each.study is None) == (new.study is None))
+    if sum(each.size_bytes for each in same_quota) > QUOTA_BYTES:
+        name = board.federation.newest.get_card(new.site).name
         raise _QuotaError(f"{name} has used up its quota on the board; see `flobc docs sites quota`")
     return replace(board, charges=charges)
 
@@ -218,7 +239,9 @@ def build_start(study: BoardStudy) -> Start | Stop:
     """Return the Start with the consents that the board has now, or the Stop that says why they are too few."""
     proposed = study.proposed
     records = {name: record for name, record in study.consents.items() if name not in study.statuses}
-    if shortage := describe_shortage(proposed, {name: decode_body(Consent, item) for name, item in records.items()}):
+    consents = {name: decode_body(Consent, record) for name, record in records.items()}
+
+    if shortage := describe_shortage(proposed, consents):
         return Stop(proposed.id, shortage)
     return Start(proposed.id, tuple(sorted(records.values(), key=lambda record: record.site)))
 
@@ -230,12 +253,14 @@ def _apply_body(board: Board, record: BoardRecord) -> Board:
         return replace(board, other_versions={**board.other_versions, record.digest: other})
     if record.kind not in (Proposal.__name__, Change.__name__) and record.study in board.other_versions:
         return _note_answer(board, record)
+
     if record.kind == Report.__name__:
         return _apply_report(board, record)
-    cls, apply = _KINDS[record.kind]
-    if cls in (Status, Stop):
+
+    body_type, apply = _KINDS[record.kind]
+    if body_type in (Status, Stop):
         require(len(record.body) <= MAX_REASON_BYTES, "the reason is too long")
-    return apply(board, record, decode(cls, record.body))
+    return apply(board, record, decode(body_type, record.body))
 
 
 def _note_answer(board: Board, record: BoardRecord) -> Board:
@@ -251,16 +276,18 @@ def _note_answer(board: Board, record: BoardRecord) -> Board:
         other = replace(other, is_started=True)
     elif record.kind == Stop.__name__ and record.site == other.proposer:
         other = replace(other, is_stopped=True)
+
     if other == board.other_versions[record.study]:
         return board
     return replace(board, other_versions={**board.other_versions, record.study: other})
 
 
-def _name_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Board:
+def _note_ignored_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Board:
     """Note an ignored report at its study. There are few names and defects, so no flood can make this list long."""
     study = board.studies.get(record.study)
     if record.kind != Report.__name__ or study is None:
         return board
+
     card = study.proposed.version.find_card(record.site)
     ignored = IgnoredReport(STRANGER if card is None else card.name, defect)
     return _set_study(board, replace(study, ignored=study.ignored | {ignored}))
@@ -268,7 +295,8 @@ def _name_report(board: Board, record: BoardRecord, defect: ReportDefect) -> Boa
 
 def _ignore(board: Board, defect: Defect, problem: str) -> Board:
     ignored = {**board.ignored, defect: board.ignored.get(defect, 0) + 1}
-    return replace(board, ignored=ignored, last_problem="".join(filter(str.isprintable, problem[:MAX_QUOTED])))
+    printable = "".join(filter(str.isprintable, problem[:MAX_QUOTED]))
+    return replace(board, ignored=ignored, last_problem=printable)
 
 
 def _get_study(board: Board, study_id: bytes) -> BoardStudy:
@@ -287,6 +315,7 @@ def _apply_proposal(board: Board, record: BoardRecord, proposal: Proposal) -> Bo
     _validate_room(board, proposed)
     if proposal.start is not None and proposal.start.study:
         _validate_origin(proposal, board.find_study(proposal.start.study))
+
     return _set_study(board, BoardStudy(proposed))
 
 
@@ -297,6 +326,7 @@ def _validate_room(board: Board, proposed: ProposedStudy) -> None:
     # Sites keep a study's results under its name, also those of an old protocol version.
     is_old_name = any(old.is_old and old.is_started and old.name == name for old in board.other_versions.values())
     require((other is None or other.cancellation) and not is_old_name, f"there is already a study {name}")
+
     waiting = sum(
         study.is_open and study.proposed.record.site == proposed.record.site for study in board.studies.values()
     )
@@ -319,9 +349,11 @@ def _validate_origin(proposal: Proposal, earlier: BoardStudy | None) -> None:
 def _apply_consent(board: Board, record: BoardRecord, consent: Consent) -> Board:
     study = _get_study(board, consent.study)
     read_consent(study.proposed, record)
+
     name = study.proposed.version.get_card(record.site).name
     require(study.is_open, f"the consent of {name} is too late")
     require(name not in study.consents and name not in study.statuses, f"{name} has already answered")
+
     taken = {key for other in study.consents.values() for key in decode_body(Consent, other).node_keys}
     require(taken.isdisjoint(consent.node_keys), f"{name} names the key of another site's node")
     return _set_study(board, replace(study, consents={**study.consents, name: record}))
@@ -341,11 +373,14 @@ def _apply_status(board: Board, record: BoardRecord, status: Status) -> Board:
     name = study.proposed.version.get_card(record.site).name
     validate_text("the reason", status.reason)
     require(name in study.proposed.proposal.sites, f"{name} is not invited")
+
     before = study.statuses.get(name)
-    require(before is None or before.state == "running" != status.state, f"{name} cannot change its status any more")
+    is_final = status.state != "running"
+    require(before is None or (before.state == "running" and is_final), f"{name} cannot change its status any more")
     if status.state in ("running", "finished"):
         require(study.started and name in study.started.consents, f"the study has not started with {name}")
-    final = study.final if status.state == "running" else (*study.final, record)
+
+    final = (*study.final, record) if is_final else study.final
     return _set_study(board, replace(study, statuses={**study.statuses, name: status}, final=final))
 
 
@@ -354,6 +389,7 @@ def _apply_stop(board: Board, record: BoardRecord, stop: Stop) -> Board:
     validate_text("the reason", stop.reason)
     require(record.site == study.proposed.record.site, "only its proposer can end a study")
     require(study.stop is None and (study.is_open or study.is_running), "the study has already ended")
+
     if study.is_open:
         return _set_study(board, replace(study, cancellation=stop.reason or f"{study.proposed.proposer} cancelled it"))
     return _set_study(board, replace(study, stop=stop, final=(*study.final, record)))
@@ -364,8 +400,10 @@ def _apply_report(board: Board, record: BoardRecord) -> Board:
     if study.started is None:
         raise IgnoredReportError("from a site without a part")
     report = read_report(study.started, record)
+
     name = study.proposed.version.get_card(record.site).name
-    if name in study.reports or (name in study.statuses and study.statuses[name].state != "running"):
+    has_ended = name in study.statuses and study.statuses[name].state != "running"
+    if name in study.reports or has_ended:
         raise IgnoredReportError("late")
     return _set_study(board, replace(study, reports={**study.reports, name: report}, final=(*study.final, record)))
 
@@ -374,6 +412,7 @@ def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
     """Count a member's own approval. A change that already has its quorum restores a version on a new board."""
     current = board.federation.newest
     validate_change(current, change)
+
     if not has_quorum(current, change):
         require([item.site for item in change.approvals] == [record.site], "a member publishes only its own approval")
         approvals = {**board.approvals, record.site: change}
@@ -381,6 +420,7 @@ def _apply_change(board: Board, record: BoardRecord, change: Change) -> Board:
         change = Change(change.version, tuple(equal))
         if not has_quorum(current, change):
             return replace(board, approvals=approvals)
+
     studies = {
         key: replace(study, cancellation="the members have changed") if study.is_open else study
         for key, study in board.studies.items()

@@ -72,9 +72,13 @@ def build_failure(sentence: str) -> Check:
 
 
 class SiteMeasurement(_Model):
-    """A site's exact statistics of a study's model, or the ``failure`` that prevented them. It stays at the site.
+    """A site's exact statistics of a study's model. They stay at the site.
 
-    ``Report`` has the meanings of the other fields.
+    Attributes:
+        figures: The statistics, or None after a failure or if the task does not expose its examples.
+        failure: A sentence about the error that prevented the measurement, or an empty text.
+        has_changed_data: Whether the nodes have run with more than one version of the data set.
+        recomputed: How many of the study's models the site has recomputed from their updates.
     """
 
     figures: SiteFigures | None = None

@@ -1,6 +1,6 @@
 """What a site decides, as pure functions of its stored state (STUDY-8..STUDY-10, STUDY-27).
 
-**Theory of operation.** A site has one *participation* for each study that it has answered. It holds the slot, the
+Theory of operation: a site has one *participation* for each study that it has answered. It holds the slot, the
 reserved privacy and the one chain for which the consent was used. The caller stores each new state durably, and only
 then acts: it publishes ``list_unpublished``, and runs nodes for ``list_running``. Keys and records follow from the
 state, so a site that is killed at any point repeats the same bytes.
@@ -31,7 +31,7 @@ from flobc.studies.rules.checks import WITHOUT_VALUES, Check
 from flobc.studies.rules.differencing import CohortSummary, describe_cohort
 from flobc.studies.rules.disclosure import Exposure, describe_misfit, may_validate
 from flobc.studies.rules.masked_sums import SumTerms, build_sum_terms, describe_conflict
-from flobc.studies.rules.policy import Rule, SitePolicy
+from flobc.studies.rules.policy import DatasetPolicy, Rule, SitePolicy
 from flobc.study_proof.documents import require, validate_text
 from flobc.study_proof.federation import FederationFile
 from flobc.study_proof.proof import StartedStudy, StudyProof, build_proof, read_proof
@@ -180,9 +180,13 @@ class SiteState:
 
 @dataclass(frozen=True)
 class Site:
-    """A site's signing key and policy, and its recent ``checks`` by study.
+    """What a site decides with, apart from its stored state.
 
-    ``runs_code``: it has a sandbox, or its operator does without one.
+    Attributes:
+        identity: Its signing key.
+        policy: Its operator's data sets, budgets and rules of standing consent.
+        runs_code: Whether it accepts studies with code: it has a sandbox, or its operator does without one.
+        checks: What its recent jobs have found in the data, by the study's id.
     """
 
     identity: Identity
@@ -199,20 +203,25 @@ def derive_node_seed(identity: Identity, study: bytes, role: Literal["trainer", 
 def compute_spent(participations: Iterable[Participation], dataset: str, delta: float) -> float:
     """Return the epsilon that is spent or reserved on a data set; infinity after any use without noise (STUDY-10).
 
-    **Source**: Dong, Roth and Su 2022, corollary 2: the squares of the privacy losses add up.
+    The squares of the privacy losses add up (Dong, Roth and Su 2022, corollary 2).
+
+    Args:
+        participations: The site's answers to studies, on any data set.
+        dataset: The name of the data set whose studies count.
+        delta: The delta at which the epsilon holds.
     """
     charged = [item for item in participations if item.dataset == dataset and (item.updates or item.is_scored_on)]
     if any(item.is_scored_on or not item.noise for item in charged):
         return inf
+
     loss = sqrt(fsum(item.updates * (PPM / item.noise) ** 2 for item in charged))
     return compute_epsilon(1, 1 / loss, delta) if loss else 0.0
 
 
 def compute_spent_with(state: SiteState, study: ProposedStudy, delta: float) -> float:
     """Return the epsilon of a study's data set if the site consented to this unanswered study too."""
-    return compute_spent(
-        (*state.participations, _reserve(study, _get_name(state, study))), study.proposal.dataset, delta
-    )
+    reserved = _reserve(study, _get_name(state, study))
+    return compute_spent((*state.participations, reserved), study.proposal.dataset, delta)
 
 
 def compute_trainer_budget(study: ProposedStudy) -> float | None:
@@ -230,19 +239,33 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
         return "the site has no sandbox, so it runs only studies without code"
     if any(item.name == study.proposal.name and (item.proof or not item.end) for item in state.participations):
         return f"the site has already taken part in a study {study.proposal.name}"
-    if _get_name(state, study) not in study.proposal.trainers:
-        return None if dataset.epsilon is None else f"{name} has a privacy budget, but a report has no noise"
-    if dataset.require_secure_aggregation and get_protection(study.proposal.genesis.params).validators_read_updates:
+
+    if _is_trainer(state, study):
+        return _find_training_refusal(state, study, dataset)
+    if dataset.epsilon is not None:
+        return f"{name} has a privacy budget, but a report has no noise"
+    return None
+
+
+def _find_training_refusal(state: SiteState, study: ProposedStudy, dataset: DatasetPolicy) -> str | None:
+    """Return why the data set's policy forbids this training, or None."""
+    name = study.proposal.dataset
+    params = study.proposal.genesis.params
+    if dataset.require_secure_aggregation and get_protection(params).validators_read_updates:
         return f"{name} is only for studies with --secure-aggregation"
-    budget = compute_trainer_budget(study)
-    if budget is None:
+
+    trainer_budget = compute_trainer_budget(study)
+    if trainer_budget is None:
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"
-    if count_affordable(study.proposal.genesis.params.privacy, budget) != study.proposal.rounds:
+    if count_affordable(params.privacy, trainer_budget) != study.proposal.rounds:
         return "with this noise and delta, no epsilon limits a trainer to the study's rounds"
-    if dataset.epsilon is not None and compute_spent(state.participations, name, dataset.delta) == inf:
+
+    if dataset.epsilon is None:
+        return None
+    if compute_spent(state.participations, name, dataset.delta) == inf:
         return f"{name} has a privacy budget, but was already used without noise"
     total = compute_spent_with(state, study, dataset.delta)
-    if dataset.epsilon is not None and total > dataset.epsilon:
+    if total > dataset.epsilon:
         return f"the study would raise the epsilon of {name} to {total:.4g}, but its budget is {dataset.epsilon:g}"
     return None
 
@@ -257,24 +280,29 @@ def find_conflicts(site: Site, state: SiteState, board: Board, study: ProposedSt
 
     All data sets count, because the site cannot know which of them share patients, here or at other sites.
     """
-    if _get_name(state, study) not in study.proposal.trainers:
+    if not _is_trainer(state, study):
         return {}
     terms = build_sum_terms(study.proposal)
     check = site.checks.get(study.id)
-    found = {}
+
+    clauses = {}
     for item in list_trainings(state):
         has_other_data = check is not None and check.data not in ("", item.data)
-        found[item.study] = describe_conflict(terms, item.sums, item.name, has_other_data=has_other_data)
+        clauses[item.study] = describe_conflict(terms, item.sums, item.name, has_other_data=has_other_data)
+
     # The sums of the other sites alone expose this one, so the decision must not be left to their stewards.
-    for key, other in board.studies.items() if terms.is_masked else ():
-        if key not in found and other.started and set(other.started.trainers) & set(terms.trainers):
-            proposal = other.proposed.proposal
-            theirs = replace(build_sum_terms(proposal), trainers=other.started.trainers)
-            found[key] = describe_conflict(terms, theirs, proposal.name)
-    for key, old in board.other_versions.items() if terms.is_masked else ():
-        if key not in found and old.is_started and set(old.sites) & set(terms.trainers):
-            found[key] = describe_conflict(terms, SumTerms(), old.name)
-    return {key: clause for key, clause in found.items() if clause}
+    if terms.is_masked:
+        trainers = set(terms.trainers)
+        for study_id, other in board.studies.items():
+            if study_id not in clauses and other.started and trainers.intersection(other.started.trainers):
+                proposal = other.proposed.proposal
+                other_terms = replace(build_sum_terms(proposal), trainers=other.started.trainers)
+                clauses[study_id] = describe_conflict(terms, other_terms, proposal.name)
+        for study_id, unreadable in board.other_versions.items():
+            if study_id not in clauses and unreadable.is_started and trainers.intersection(unreadable.sites):
+                clauses[study_id] = describe_conflict(terms, SumTerms(), unreadable.name)
+
+    return {study_id: clause for study_id, clause in clauses.items() if clause}
 
 
 def _drop_outdated_approval(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> SiteState:
@@ -287,8 +315,11 @@ def _drop_outdated_approval(site: Site, state: SiteState, board: Board, study: P
 
 def has_forgotten(state: SiteState, board: Board) -> bool:
     """Return whether the board has a consent of this site that its state lacks, even under a former key."""
-    is_known = not any(_list_forgotten(state, board)) and not _find_old_forgotten(state, board)
-    return not is_known or find_unknown_consent(state, board) is not None
+    return (
+        any(_list_forgotten(state, board))
+        or bool(_find_old_forgotten(state, board))
+        or find_unknown_consent(state, board) is not None
+    )
 
 
 def find_unknown_consent(state: SiteState, board: Board) -> str | None:
@@ -306,13 +337,14 @@ def find_obstacle(site: Site, state: SiteState, board: Board, *, needs_slot: boo
     """Return why the site cannot consent at present, or None."""
     if problem := find_unknown_consent(state, board):
         return problem
-    for old in _find_old_forgotten(state, board).values():
+    if old := next(iter(_find_old_forgotten(state, board).values()), None):
         return (
             f"the site's account lacks its consent to {old.name}, so a steward must restore the account. Do so with "
             f"that study's release, or {old.dataset} counts as used without noise, because {old}"
         )
     if has_forgotten(state, board):
         return "the board has consents of this site that its account lacks, so a steward must restore the account"
+
     if needs_slot and len(_list_slots(state.participations)) >= site.policy.slots:
         return "the site has no free slot"
     return None
@@ -322,40 +354,75 @@ def list_unanswered(state: SiteState, board: Board, now_s: int) -> list[Proposed
     """Return the studies that wait for this site. Its stored members count, because a board can omit a change."""
     version = state.federation.newest
     card = version.find_card(state.key)
+    if card is None:
+        return []
+
     current = (item.proposed for item in board.studies.values() if item.is_open and item.proposed.version == version)
-    invited = (study for study in current if card is not None and card.name in study.proposal.sites)
+    invited = (study for study in current if card.name in study.proposal.sites)
     return [study for study in invited if now_s < study.proposal.deadline_s and state.find(study.id) is None]
 
 
 def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteState:
-    """Return the state after all that the site decides by itself: members, starts, expiry and standing consent."""
+    """Make all decisions that need no person: about members, starts, expiry and standing consent.
+
+    Args:
+        site: The site's key, its present policy, and its finished checks.
+        state: What the site has stored.
+        board: The board, read to its end.
+        now_s: The site's clock, in seconds since 1970.
+
+    Returns:
+        The next state. The caller must store it before it publishes a record or starts a node.
+    """
     known = state.federation.versions
     if board.federation.versions[: len(known)] == known:
         state = replace(state, federation=board.federation)
+
     for item in state.participations:
-        if item.proof is None and item.end is None and _has_used(state, board, item.study):
-            state = _end_forgotten(state, item)
-        elif item.end is None and not is_current_protocol(item.protocol):
-            state = _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
-        elif item.proof is None and item.end is None:
-            state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
-        elif item.end is None and (listed := board.studies.get(item.study)) and listed.stop:
-            state = _set(state, _end(item, Status(item.study, "withdrawn", "its proposer stopped the study")))
+        if item.end is None:
+            state = _advance_participation(state, item, board, now_s)
     state = _time_slots(state, now_s)
+
+    # The account may lack privacy that is already spent, so the site consents to nothing until it is restored.
     if has_forgotten(state, board):
         return state
+
     unanswered = list_unanswered(state, board, now_s)
-    known_before = len(state.participations)
+    state = _answer_all(site, state, board, unanswered, now_s)
+    state = _use_approvals(site, state, board, {study.id for study in unanswered})
+    return _time_slots(state, now_s)
+
+
+def _advance_participation(state: SiteState, item: Participation, board: Board, now_s: int) -> SiteState:
+    """Return the state after the board's news about a study that has not ended here."""
+    if item.proof is None and _has_used(state, board, item.study):
+        return _end_forgotten(state, item)
+    if not is_current_protocol(item.protocol):
+        return _set(state, _end(item, Status(item.study, "failed", _describe_old(item.protocol))))
+
+    study = board.studies.get(item.study)
+    if item.proof is None:
+        return _set(state, _follow(state, item, study, now_s))
+    if study is not None and study.stop is not None:
+        return _set(state, _end(item, Status(item.study, "withdrawn", "its proposer stopped the study")))
+    return state
+
+
+def _answer_all(
+    site: Site, state: SiteState, board: Board, unanswered: Iterable[ProposedStudy], now_s: int
+) -> SiteState:
+    """Decline the studies that the policy forbids, and answer those whose check has finished."""
+    answered_before = len(state.participations)
     for study in unanswered:
         state = _drop_outdated_approval(site, state, board, study)
         if refusal := find_refusal(site, state, study):
             state = decline(state, study, refusal)
         elif study.id in site.checks and _has_its_turn(state, board, study):
             # Its check was not compared with the consents of this call, so other patients wait for the next one.
-            new = (item for item in state.participations[known_before:] if item.consent)
-            if all(item.cohort == describe_cohort(site.checks[study.id]) for item in new):
+            just_consented = (item for item in state.participations[answered_before:] if item.consent)
+            if all(item.cohort == describe_cohort(site.checks[study.id]) for item in just_consented):
                 state = _answer(site, state, board, study, now_s)
-    return _time_slots(_use_approvals(site, state, board, {study.id for study in unanswered}), now_s)
+    return state
 
 
 def _time_slots(state: SiteState, now_s: int) -> SiteState:
@@ -370,36 +437,52 @@ def _time_slots(state: SiteState, now_s: int) -> SiteState:
 
 def list_to_check(site: Site, state: SiteState, board: Board, now_s: int) -> list[ProposedStudy]:
     """Return the studies that need a check. Foreign code runs only once it is approved (STUDY-18)."""
-    waiting = [
-        study
-        for study in list_unanswered(state, board, now_s)
-        if _has_its_turn(state, board, study)
-        and not find_refusal(site, state, study)
-        and (
-            not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s)
-        )
-    ]
-    current = (item for item in state.participations if is_current_protocol(item.protocol))
-    running = (item for item in current if item.proof and not item.end and item.study in board.studies)
-    again = [
-        board.studies[item.study].proposed for item in running if state.find_approval(item.study) or not item.has_chain
-    ]
-    return again + waiting
+    studies = []
+
+    # A started study is checked again if a steward has accepted changed data, or if its report comes from the check.
+    for item in state.participations:
+        is_running = item.has_readable_proof and not item.end and item.study in board.studies
+        if is_running and (state.find_approval(item.study) or not item.has_chain):
+            studies.append(board.studies[item.study].proposed)
+
+    for study in list_unanswered(state, board, now_s):
+        if not _has_its_turn(state, board, study) or find_refusal(site, state, study):
+            continue
+        if not study.has_foreign_code or state.find_approval(study.id) or _list_rules(site, state, board, study, now_s):
+            studies.append(study)
+    return studies
 
 
 def approve(site: Site, state: SiteState, board: Board, study_id: bytes, now_s: int) -> SiteState:
-    """Return the state after a steward's approval. A repeated one changes nothing. **Raises** DataError if refused."""
-    if (before := state.find(study_id)) is not None and before.end is None:
+    """Return the state after a steward's approval. A repeated one changes nothing.
+
+    The approval is not yet a consent: ``apply_board`` consents once a check has passed.
+
+    Args:
+        site: The site. The steward accepts the warnings of the checks that it has now.
+        state: What the site has stored.
+        board: The board, read to its end.
+        study_id: The digest of the study's proposal.
+        now_s: The site's clock, in seconds since 1970.
+
+    Raises:
+        DataError: If the study does not wait for this site, the policy forbids it, or the site cannot consent now.
+    """
+    before = state.find(study_id)
+    if before is not None and before.end is None:
         return state
+
     study = next((item for item in list_unanswered(state, board, now_s) if item.id == study_id), None)
     if study is None:
         raise DataError(f"no study with the digest {study_id.hex()[:12]} waits for this site's answer")
     needs_slot = bool(study.proposal.rounds) and _has_its_turn(state, board, study)
     if problem := find_refusal(site, state, study) or find_obstacle(site, state, board, needs_slot=needs_slot):
         raise DataError(problem)
+
     # Only the first open study of a series is checked when a steward approves them all.
-    alike = (key for key, other in board.studies.items() if key == study_id or _is_same_series(study, other.proposed))
-    shown = [site.checks[key] for key in alike if key in site.checks]
+    series = (key for key, other in board.studies.items() if key == study_id or _is_same_series(study, other.proposed))
+    shown = [site.checks[key] for key in series if key in site.checks]
+
     state = _drop_outdated_approval(site, state, board, study)
     return approve_data(state, study_id, shown, find_conflicts(site, state, board, study))
 
@@ -409,20 +492,31 @@ def approve_data(
 ) -> SiteState:
     """Return the state in which a study may use the data that passes its next check, even if it has started.
 
-    The steward accepts the warnings of the checks ``shown``, and the ``conflicts`` with the studies of these ids.
+    Args:
+        state: What the site has stored. If it already has an approval of the study, nothing changes.
+        study_id: The digest of the study's proposal.
+        shown: The checks that the steward has seen, and whose warnings the steward accepts.
+        conflicts: The ids of the conflicting studies that the steward accepts.
     """
+    if state.find_approval(study_id):
+        return state
+
     topics = {item.topic for check in shown for item in check.findings if item.level == "warning"}
     approval = Approval(study_id, tuple(sorted(topics)), tuple(conflicts))
-    return state if state.find_approval(study_id) else replace(state, approved=(*state.approved, approval))
+    return replace(state, approved=(*state.approved, approval))
 
 
 def describe_wait(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> Wait:
     """Return what an unanswered study waits for at this site."""
     check = site.checks.get(study.id)
     rules = _list_rules(site, state, board, study, now_s)
-    if not state.find_approval(study.id) and not (rules and (check is None or _accepts(rules, check, state, study))):
+    has_standing_consent = bool(rules) and (check is None or _accepts(rules, check, state, study))
+
+    if not (state.find_approval(study.id) or has_standing_consent):
         return "steward"
-    return "check" if check is None and _has_its_turn(state, board, study) else "turn"
+    if check is None and _has_its_turn(state, board, study):
+        return "check"
+    return "turn"
 
 
 def list_blocking(site: Site, state: SiteState, board: Board, now_s: int) -> list[Participation]:
@@ -432,36 +526,56 @@ def list_blocking(site: Site, state: SiteState, board: Board, now_s: int) -> lis
     """
     if len(_list_slots(state.participations)) < site.policy.slots:
         return []
-    waiting = {study.proposer for study in list_unanswered(state, board, now_s) if study.proposal.rounds}
-    others = (
-        item for item in state.participations if waiting - {item.proposer} and not (item.end or item.approved_code)
-    )
-    return [item for item in others if item.slot_taken_s is not None and now_s > item.slot_taken_s + LONG_HOLD_S]
+    waiting_proposers = {study.proposer for study in list_unanswered(state, board, now_s) if study.proposal.rounds}
+
+    blocking = []
+    for item in state.participations:
+        if item.end or item.approved_code or item.slot_taken_s is None:
+            continue
+        if now_s > item.slot_taken_s + LONG_HOLD_S and waiting_proposers - {item.proposer}:
+            blocking.append(item)
+    return blocking
 
 
 def _answer(site: Site, state: SiteState, board: Board, study: ProposedStudy, now_s: int) -> SiteState:
     """Return the state after the check of an unanswered study."""
     check = site.checks[study.id]
-    dataset = study.proposal.dataset
-    unfit = state.unfit.get(dataset, {})
-    is_free = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
-    if (approval := state.find_approval(study.id)) is not None:
-        if not (approval.covers(check) and is_free):  # the steward can fix an error, and approve again
+    can_consent = not find_obstacle(site, state, board, needs_slot=bool(study.proposal.rounds))
+
+    approval = state.find_approval(study.id)
+    if approval is not None:
+        if not (approval.covers(check) and can_consent):  # the steward can fix an error, and approve again
             return state
-        pauses = {name: cause for name, cause in state.pauses.items() if name != dataset}
-        unfit = {name: cause for name, cause in unfit.items() if name != study.proposer}
-        state = replace(state, pauses=pauses, unfit={**state.unfit, dataset: unfit})
-        return _set(
-            state, replace(_build_participation(site, state, board, study), approved_code=_name_approval(state, study))
-        )
+        state = _end_pauses(state, study)
+        item = _build_participation(site, state, board, study)
+        return _set(state, replace(item, approved_code=_name_approval(state, study)))
+
     rules = _list_rules(site, state, board, study, now_s)
-    if rules and any(item.topic not in WITHOUT_VALUES for item in check.doubts):
-        state = replace(state, unfit={**state.unfit, dataset: {**unfit, study.proposer: study.proposal.name}})
-    if rules and check.error:
+    if not rules:
+        return state
+
+    if any(item.topic not in WITHOUT_VALUES for item in check.doubts):
+        state = _pause_proposer(state, study)
+    if check.error:
         return decline(state, study, describe_misfit(check.error))
-    if is_free and _accepts(rules, check, state, study):
+    if can_consent and _accepts(rules, check, state, study):
         return _set(state, _build_participation(site, state, board, study))
     return state
+
+
+def _pause_proposer(state: SiteState, study: ProposedStudy) -> SiteState:
+    """End the proposer's standing consent for the study's data set. ``list_pauses`` says why."""
+    dataset = study.proposal.dataset
+    unfit = {**state.unfit.get(dataset, {}), study.proposer: study.proposal.name}
+    return replace(state, unfit={**state.unfit, dataset: unfit})
+
+
+def _end_pauses(state: SiteState, study: ProposedStudy) -> SiteState:
+    """Restore the proposer's standing consent for the study's data set."""
+    dataset = study.proposal.dataset
+    pauses = {name: cause for name, cause in state.pauses.items() if name != dataset}
+    unfit = {name: cause for name, cause in state.unfit.get(dataset, {}).items() if name != study.proposer}
+    return replace(state, pauses=pauses, unfit={**state.unfit, dataset: unfit})
 
 
 def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[bytes]) -> SiteState:
@@ -474,6 +588,7 @@ def _use_approvals(site: Site, state: SiteState, board: Board, unanswered: set[b
         is_open = study in unanswered if item is None else item.end is None
         if not is_open or (check is not None and not approval.covers(check)):
             continue
+
         if item is None or check is None or study not in board.studies:
             pending.append(approval)
         elif item.consent and item.consent.validator and not may_validate(site.policy.datasets[item.dataset], check):
@@ -494,7 +609,10 @@ def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
 
     Sites that filled their slots with different studies of a series would wait for each other.
     """
-    for other in board.studies.values() if study.proposal.series else ():
+    if not study.proposal.series:
+        return True
+
+    for other in board.studies.values():
         if other.proposed.id == study.id:
             break
         item = state.find(other.proposed.id)
@@ -507,28 +625,38 @@ def _has_its_turn(state: SiteState, board: Board, study: ProposedStudy) -> bool:
 def decline(state: SiteState, study: ProposedStudy, reason: str) -> SiteState:
     """Return the state in which the site has declined or left a study. Leaving also revokes the code's approval.
 
-    **Raises** DataError if the reason is not one line.
+    Raises:
+        DataError: If the reason is not one line, or too long for a record.
     """
     item = state.find(study.id) or _reserve(study, _get_name(state, study))
-    state = _set(state, _end(item, Status(study.id, "withdrawn" if item.consent else "declined", reason)))
-    for other in state.participations if item.consent else ():
+    if item.consent is None:
+        return _set(state, _end(item, Status(study.id, "declined", reason)))
+
+    state = _set(state, _end(item, Status(study.id, "withdrawn", reason)))
+    for other in state.participations:
         if (other.dataset, other.approved_code) == (item.dataset, _name_approval(state, study)):
             state = _set(state, replace(other, approved_code=""))
     return state
 
 
 def settle(state: SiteState, end: Status, published: int | None) -> SiteState:
-    """Return the state after a study's nodes have stopped for good. An earlier final status stays.
+    """Return the state after a study's nodes have stopped for good.
 
-    ``published`` is the number of updates by the trainer's own disk, or None if that is unknown. The chain's number
-    will not do, because Kafka's operator can read updates and then drop them.
+    Args:
+        state: What the site has stored.
+        end: The site's final status in the study. An earlier final status stays.
+        published: The number of updates by the trainer's own disk. With None, the reserved updates stay charged.
+            The chain's number will not do, because Kafka's operator can read updates and then drop them.
 
-    **Raises** DataError if the study has not started here, or the status is not final.
+    Raises:
+        DataError: If the study has not started here, or the status is not final.
     """
     item = state.find(end.study)
     if item is None or item.proof is None or end.state == "running":
         raise DataError("only a study that has started here can be settled, and only with a final status")
-    return _set(state, replace(_end(item, end), updates=item.updates if published is None else published))
+
+    updates = item.updates if published is None else published
+    return _set(state, replace(_end(item, end), updates=updates))
 
 
 def finish(state: SiteState, report: Report, published: int | None, now_s: int) -> SiteState:
@@ -541,23 +669,25 @@ def finish(state: SiteState, report: Report, published: int | None, now_s: int) 
 def find_exposure(state: SiteState, board: Board, study: ProposedStudy, data: str = "") -> Exposure:
     """Return what a study's model has seen at the site, if its data set has the digest ``data`` (STUDY-20)."""
     name = _get_name(state, study)
-    earlier = [item.proposed for item in board.list_earlier(study) if name in item.trainers]
+    trained_here = [item.proposed for item in board.list_earlier(study) if name in item.trainers]
 
-    def is_divided_alike(other: ProposedStudy) -> bool:
-        item = state.find(other.id)
-        is_same_data = item and item.data == data and not (item.report and item.report.has_changed_data)
-        return bool(is_same_data) and (_name_code(other), other.proposal.seed) == (
-            _name_code(study),
-            study.proposal.seed,
-        )
+    def has_same_test_rows(earlier: ProposedStudy) -> bool:
+        item = state.find(earlier.id)
+        if item is None or item.data != data or (item.report and item.report.has_changed_data):
+            return False
+        return _name_code(earlier) == _name_code(study) and earlier.proposal.seed == study.proposal.seed
 
-    return Exposure(not earlier and name not in study.proposal.trainers, not all(map(is_divided_alike, earlier)))
+    return Exposure(
+        is_external=not trained_here and name not in study.proposal.trainers,
+        may_have_trained=not all(map(has_same_test_rows, trained_here)),
+    )
 
 
 def record_crash(state: SiteState, study: bytes) -> SiteState:
     """Return the state in which a running study has failed because its nodes keep ending. See ``list_pauses``."""
     state = settle(state, Status(study, "failed", "its nodes keep failing; the site's operator has the details"), None)
-    return _set(state, replace(next(item for item in state.participations if item.study == study), has_crashed=True))
+    item = next(item for item in state.participations if item.study == study)
+    return _set(state, replace(item, has_crashed=True))
 
 
 def list_pauses(state: SiteState, dataset: str) -> dict[str, str]:
@@ -570,7 +700,9 @@ def list_pauses(state: SiteState, dataset: str) -> dict[str, str]:
     """
     pauses: dict[str, str] = {}
     idle_s: Counter[str] = Counter()
-    for item in (each for each in state.participations if each.dataset == dataset):
+    for item in state.participations:
+        if item.dataset != dataset:
+            continue
         if item.approved_code:
             pauses = {name: cause for name, cause in pauses.items() if name not in ("", item.proposer)}
             del idle_s[item.proposer]
@@ -578,6 +710,7 @@ def list_pauses(state: SiteState, dataset: str) -> dict[str, str]:
             idle_s[item.proposer] += item.idle_s
         if item.has_crashed or idle_s[item.proposer] > MAX_IDLE_S:
             pauses.setdefault(item.proposer, item.name)
+
     forgotten = {"": state.pauses[dataset]} if dataset in state.pauses else {}
     return pauses | state.unfit.get(dataset, {}) | forgotten
 
@@ -599,6 +732,7 @@ def describe_departures(study: StartedStudy, board: Board) -> str | None:
     statuses = board.studies[study.proposed.id].statuses if study.proposed.id in board.studies else {}
     states = {name: statuses[name].state for name in study.trainers if name in statuses}
     gone = {name for name, state in states.items() if state not in ("running", "finished")}
+
     validators = study.validator_addresses
     for role, left, needed in (
         ("sites", len(study.trainers) - len(gone), study.proposed.proposal.min_sites),
@@ -617,8 +751,9 @@ def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participati
         is_recent = item.finished_s and now_s < item.finished_s + SERVE_S
         if item.consent and item.consent.validator and is_recent and study and study.is_running:
             serving[item.consent.slot] = item
-    running = _list_slots(item for item in state.participations if item.proof)
-    return [item for slot, item in serving.items() if slot not in running]
+
+    busy_slots = _list_slots(item for item in state.participations if item.proof)
+    return [item for slot, item in serving.items() if slot not in busy_slots]
 
 
 def restore_account(policy: SitePolicy, state: SiteState, board: Board) -> SiteState:
@@ -647,6 +782,7 @@ def _has_used(state: SiteState, board: Board, study_id: bytes) -> bool:
     """
     if (other := board.other_versions.get(study_id)) is not None:
         return other.is_started and state.key in other.with_status
+
     study = board.studies.get(study_id)
     if study is None or study.started is None:
         return False
@@ -677,19 +813,26 @@ def list_unpublished(site: Site, state: SiteState, board: Board) -> Iterator[Boa
 
 
 def _find_unpublished(item: Participation, study: BoardStudy, key: bytes) -> Consent | Report | Status | None:
+    """Return the next record that the site owes the board for a study, or None."""
     card = study.proposed.version.find_card(key)
     if card is None:  # the study knows only the site's former key
         return None
     name = card.name
     if name in study.statuses and study.statuses[name].state != "running":
         return None
-    if item.proof is not None:
-        if study.started is None or name not in study.started.consents:
-            return None
-        if item.report is not None and name not in study.reports:  # after the final status, it would be late
-            return item.report
-        return item.end or (None if name in study.statuses else Status(item.study, "running"))
-    return item.end or (item.consent if study.is_open and name not in study.consents else None)
+
+    if item.proof is None:
+        if item.end is not None:
+            return item.end
+        return item.consent if study.is_open and name not in study.consents else None
+
+    if study.started is None or name not in study.started.consents:
+        return None
+    if item.report is not None and name not in study.reports:  # after the final status, it would be late
+        return item.report
+    if item.end is not None:
+        return item.end
+    return None if name in study.statuses else Status(item.study, "running")
 
 
 def _follow(state: SiteState, item: Participation, study: BoardStudy | None, now_s: int) -> Participation:
@@ -718,24 +861,29 @@ def _end(item: Participation, status: Status) -> Participation:
     """Return the ended participation. It costs nothing if no chain has started."""
     validate_text("the reason", status.reason)
     require(len(encode(status)) <= MAX_REASON_BYTES, "the reason is too long")
+
     if item.end is not None:
         return item
-    return replace(item, end=status) if item.proof else replace(item, end=status, updates=0, is_scored_on=False)
+    if item.proof is None:
+        return replace(item, end=status, updates=0, is_scored_on=False)
+    return replace(item, end=status)
 
 
 def _reserve(study: ProposedStudy, name: str) -> Participation:
+    """Return a participation of the site ``name`` that is charged for all rounds, but has no answer yet."""
     proposal = study.proposal
-    noise = proposal.genesis.params.privacy.noise
     updates = proposal.rounds if name in proposal.trainers else 0
-    expires_s = min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1)
-    item = Participation(
-        study.id, proposal.name, proposal.dataset, noise, updates, expires_s, sums=build_sum_terms(proposal)
-    )
-    return replace(
-        item,
+    return Participation(
+        study=study.id,
+        name=proposal.name,
+        dataset=proposal.dataset,
+        noise=proposal.genesis.params.privacy.noise,
+        updates=updates,
+        expires_s=min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1),
         is_scored_on=not updates,
         has_chain=bool(proposal.rounds),
         protocol=proposal.genesis.version,
+        sums=build_sum_terms(proposal),
         proposer=study.proposer,
         measures_model=_only_measures_model(study, name),
     )
@@ -750,14 +898,19 @@ def _describe_old(protocol: int) -> str:
 
 
 def _build_participation(site: Site, state: SiteState, board: Board, study: ProposedStudy) -> Participation:
+    """Return the participation with which the site consents to a checked study."""
     dataset = site.policy.datasets[study.proposal.dataset]
     check = site.checks[study.id]
     card = study.version.get_card(state.key)
     item = _reserve(study, card.name)
+
     validates = bool(card.address and item.updates) and may_validate(dataset, check)
     trainer = Identity.from_seed(derive_node_seed(site.identity, study.id, "trainer")).public_key
     validator = Identity.from_seed(derive_node_seed(site.identity, study.id, "validator")).public_key
-    slot = next(slot for slot in count() if slot not in _list_slots(state.participations)) if item.has_chain else 0
+
+    taken = _list_slots(state.participations)
+    slot = next(slot for slot in count() if slot not in taken) if item.has_chain else 0
+
     return replace(
         item,
         consent=Consent(study.id, trainer, validator if validates else None, slot),
@@ -774,13 +927,15 @@ def _list_rules(site: Site, state: SiteState, board: Board, study: ProposedStudy
     dataset = site.policy.datasets.get(name)
     if dataset is None or study.proposal.deadline_s > now_s + MAX_STANDING_S:
         return []
+
+    card = study.version.get_card(state.key)
     if list_pauses(state, name).keys() & {"", study.proposer}:
         return []
-    card = study.version.get_card(state.key)
     if _only_measures_model(study, card.name) and has_measured_enough(state, name):
         return []
     if has_used_quota(state, study, now_s):
         return []
+
     approval = (name, _name_approval(state, study))
     is_reviewed = any((item.dataset, item.approved_code) == approval for item in state.participations)
     has_exact_losses = bool(card.address) and dataset.validation_path == dataset.path
@@ -804,32 +959,40 @@ def has_used_quota(state: SiteState, study: ProposedStudy, now_s: int) -> bool:
         for item in state.participations
         if item.proof and item.finished_s and now_s < item.finished_s + QUOTA_S
     )
-    return sum(count_charge(each) for each in (*recent, study.record) if each.site == study.record.site) > QUOTA_BYTES
+    own_proposals = (record for record in (*recent, study.record) if record.site == study.record.site)
+    return sum(map(count_charge, own_proposals)) > QUOTA_BYTES
 
 
 def _is_start_agreed(board: Board, study: ProposedStudy, min_sites: int) -> bool:
     """Return whether this many sites have reported the earlier model, because chosen weights can probe the data."""
     start = study.proposal.start
-    earlier = board.find_study(start.study) if start else None
+    if start is None:
+        return True
+
+    earlier = board.find_study(start.study)
     reports = () if earlier is None else earlier.reports.values()
-    return start is None or sum(report.model == study.proposal.start_digest for report in reports) >= min_sites
+    return sum(report.model == study.proposal.start_digest for report in reports) >= min_sites
 
 
 def _accepts(rules: Iterable[Rule], check: Check, state: SiteState, study: ProposedStudy) -> bool:
     """Return whether one of the matching rules also accepts what the check has found."""
-    is_plain = _get_name(state, study) in study.proposal.trainers and not study.proposal.genesis.params.privacy.noise
-    return not check.doubts and any(not is_plain or check.trained >= rule.min_examples for rule in rules)
+    if check.doubts:
+        return False
+
+    trains_without_noise = _is_trainer(state, study) and not study.proposal.genesis.params.privacy.noise
+    return any(not trains_without_noise or check.trained >= rule.min_examples for rule in rules)
 
 
 def _name_code(study: ProposedStudy) -> str:
-    """The task's name and the schema count too, because they choose what runs and which columns it reads."""
+    """Identify a study's code. The task's name and the schema count too: they choose what runs and what it reads."""
     genesis = study.proposal.genesis
     return f"{genesis.code.hex()} {sha256(study.proposal.schema).hexdigest()} {genesis.task}"
 
 
 def _name_approval(state: SiteState, study: ProposedStudy) -> str:
-    """A steward who lets the site measure has not agreed to publish updates."""
-    return ("" if _get_name(state, study) in study.proposal.trainers else "only to measure ") + _name_code(study)
+    """Identify what a steward approves. A steward who lets the site measure has not agreed to publish updates."""
+    prefix = "" if _is_trainer(state, study) else "only to measure "
+    return prefix + _name_code(study)
 
 
 def _list_slots(participations: Iterable[Participation]) -> set[int]:
@@ -840,8 +1003,12 @@ def _get_name(state: SiteState, study: ProposedStudy) -> str:
     return study.version.get_card(state.key).name
 
 
+def _is_trainer(state: SiteState, study: ProposedStudy) -> bool:
+    return _get_name(state, study) in study.proposal.trainers
+
+
 def _list_own_names(state: SiteState, board: Board) -> set[str]:
-    """A site that loses its disk gets a new key, but keeps its name and its patients."""
+    """Return the site's names. A site that loses its disk gets a new key, but keeps its name and its patients."""
     return {card.name for version in board.federation.versions if (card := version.find_card(state.key))}
 
 
@@ -867,5 +1034,6 @@ def _find_old_forgotten(state: SiteState, board: Board) -> dict[bytes, OtherVers
 
 
 def _set(state: SiteState, item: Participation) -> SiteState:
+    """Return the state with this participation, in the place of the study's earlier one if there is one."""
     by_study = {each.study: each for each in (*state.participations, item)}
     return replace(state, participations=tuple(by_study.values()))

@@ -36,26 +36,38 @@ class Exposure:
 
 def may_validate(dataset: DatasetPolicy, check: Check) -> bool:
     """Return whether the site may publish a validator's losses, which are exact."""
-    cells = check.figures.outcome.cells if check.figures and check.figures.outcome and not dataset.validation else ()
-    counts = [cell.count for cell in cells if cell.count]
+    if dataset.validation_path is None or check.validated < dataset.min_patients:
+        return False
+
+    class_counts = []
+    if check.figures and check.figures.outcome and not dataset.validation:
+        class_counts = [cell.count for cell in check.figures.outcome.cells if cell.count]
+
     # Of two classes, the loss of a constant answer gives the number of events.
     has_few_events = any(
-        len(each) == 2 and min(each) < dataset.min_patients for each in (counts, check.sampled_classes)
+        len(counts) == 2 and min(counts) < dataset.min_patients for counts in (class_counts, check.sampled_classes)
     )
-    return dataset.validation_path is not None and check.validated >= dataset.min_patients and not has_few_events
+    return not has_few_events
 
 
 def judge_check(check: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, trains: bool) -> Check:
     """Return a job's check with the findings about its numbers of patients.
 
-    ``earlier`` has the cohort of each study that has published statistics of this data set.
+    Args:
+        check: What the job has found. One with an error is returned unchanged.
+        dataset: The policy of the study's data set, with its ``min_patients``.
+        earlier: By name, the cohort of each study that has published statistics of this data set.
+        trains: Whether the site would train in the study, and not only measure.
     """
     if check.error is not None:
         return check
-    if check.figures is not None and not is_current(check.figures, dataset):
+    if check.figures is not None and not meets_threshold(check.figures, dataset):
         return build_failure("The check has used a lower min_patients than the policy's.")
+
     judged = _add_findings(check, *_judge_size(check, dataset, trains))
-    return judged if judged.error or dataset.min_patients == 1 else _compare(judged, earlier, dataset.min_patients)
+    if judged.error or dataset.min_patients == 1:
+        return judged
+    return _compare(judged, earlier, dataset.min_patients)
 
 
 def _add_findings(check: Check, *findings: Finding) -> Check:
@@ -70,17 +82,21 @@ def _judge_size(check: Check, dataset: DatasetPolicy, trains: bool) -> Iterator[
         sentence = f"The study would {verb} {show_count(used, 'patient')}, but min_patients is {fewest}."
         yield Finding(topic="size", level="error", sentence=sentence)
         return
+
     if trains and dataset.validation_path is not None and not may_validate(dataset, check):
         sentence = f"The site does not validate, because its losses would be of fewer than {fewest} patients or events."
         yield Finding(topic="size", level="note", sentence=sentence)
 
 
 def _compare(check: Check, earlier: Mapping[str, CohortSummary], min_patients: int) -> Check:
+    """Add the findings about what a reader could learn by subtracting earlier reports."""
     cohort = describe_cohort(check)
     figures = check.figures
     outcome = figures.outcome.name if figures and figures.outcome else ""
+
     if sentence := describe_difference(cohort, outcome, earlier, min_patients):
         check = _add_findings(check, Finding(topic="size", level="warning", sentence=sentence[:MAX_SENTENCE]))
+
     parts = list_disclosing_parts(cohort, outcome, earlier.values(), min_patients)
     if figures is None or not parts:
         return check
@@ -94,7 +110,7 @@ def describe_misfit(finding: Finding) -> str:
     return f"its check failed ({finding.topic})"
 
 
-def is_current(figures: SiteFigures, dataset: DatasetPolicy) -> bool:
+def meets_threshold(figures: SiteFigures, dataset: DatasetPolicy) -> bool:
     """Return whether statistics were measured for the data set's present threshold, or a higher one."""
     return figures.min_patients >= dataset.min_patients
 
@@ -114,9 +130,16 @@ def build_report(
     is_exact: bool,
     withheld: tuple[str, ...] = (),
 ) -> Report:
-    """Return what the site signs.
+    """Return the report that the site signs: the statistics that may leave it, or the reason why there are none.
 
-    ``is_exact``: its account has charged the study as a use without noise. ``withheld`` is that of its cohort.
+    Args:
+        study: The study that has ended here.
+        dataset: The present policy of its data set, or None if the site no longer offers that.
+        model: The digest of the measured model, or None for a description.
+        measured: The exact statistics, or the failure that prevented them.
+        exposure: What the model has seen of the measured rows.
+        is_exact: Whether the site's account has charged the study as a use without noise.
+        withheld: The parts of table 1 that could be subtracted from an earlier report.
     """
     gap: Gap = ""
     figures = ""
@@ -124,11 +147,12 @@ def build_report(
         gap = "privacy"
     elif measured.figures is None:
         gap = "failure" if measured.failure else "task"
-    elif dataset is None or not is_current(measured.figures, dataset):
+    elif dataset is None or not meets_threshold(measured.figures, dataset):
         gap = "failure"
     else:
         exact = measured.figures.model_copy(update={"withheld_parts": withheld})
         figures = format_figures(release_figures(exact, dataset, study.proposal).model_dump(mode="json"))
+
     return Report(
         study=study.id,
         model=model,

@@ -1,12 +1,12 @@
 """Keep the sums of a study with secure aggregation from being subtracted from other sums (STUDY-27).
 
-**Theory of operation.** Each sum is a linear equation for the sites' updates. Updates from different models are
+Theory of operation: each sum is a linear equation for the sites' updates. Updates from different models are
 similar, and a proposer chooses the first model, so all equations count as having the same unknowns. Repeating one
 equation isolates no update, but any other equation may. Much changes a site's factor in it: members and their sizes,
 but also epochs, batch size and learning rate, or a schema that drops some of its rows. So two trainings *conflict* if
 one of them is masked, unless they are equal in all of this.
 
-**Source**: So and others, AAAI 2023 (arXiv 2106.03328), for sums with changing members.
+So and others (AAAI 2023, arXiv 2106.03328) describe the attack on sums with changing members.
 """
 
 from __future__ import annotations
@@ -42,8 +42,13 @@ def build_sum_terms(proposal: Proposal) -> SumTerms:
     task = (proposal.dataset, genesis.task, genesis.code, proposal.schema)
     training = (genesis.training, params.privacy.noise, params.privacy.clip)
     settings = sha256(repr((task, training, sorted(proposal.sizes.items()))).encode()).hexdigest()
-    is_fixed = params.secure_aggregation and not list_variations(proposal)
-    return SumTerms(proposal.trainers, params.secure_aggregation, is_fixed, settings)
+
+    return SumTerms(
+        trainers=proposal.trainers,
+        is_masked=params.secure_aggregation,
+        is_fixed=params.secure_aggregation and not list_variations(proposal),
+        settings=settings,
+    )
 
 
 def list_variations(proposal: Proposal) -> list[str]:
@@ -51,30 +56,37 @@ def list_variations(proposal: Proposal) -> list[str]:
     params = proposal.genesis.params
     if not params.secure_aggregation:
         return []
-    training = decode_train_settings(proposal.genesis.training)
+
     variations = []
     if proposal.min_sites < len(proposal.trainers):
         variations.append("a sum may lack a site, which another site or Kafka's operator can cause (--min-sites)")
     if params.weights.weight_by != "equal" and len(proposal.sizes) < len(proposal.trainers):
         variations.append("a site's claim of examples can change the weights (--sizes, --weight-by)")
+
     # At a low rate, an update grows with the site's number of steps. At a high rate, it does not.
+    training = decode_train_settings(proposal.genesis.training)
     if training.epochs and (training.warmup_rounds or training.schedule != "constant"):
         variations.append("the learning rate changes, and larger sites take more steps (--steps, --schedule)")
     return variations
 
 
 def describe_conflict(new: SumTerms, old: SumTerms, name: str, *, has_other_data: bool = False) -> str | None:
-    """Return whose update a ``new`` training reveals together with the training ``name``, or None if nobody's.
+    """Return a clause about whose updates two trainings reveal together, or None if they do not conflict.
 
-    ``has_other_data``: this site's files differ between the two.
+    Args:
+        new: The terms of the proposed training.
+        old: The terms of an earlier training.
+        name: The earlier study's name.
+        has_other_data: Whether this site's files differ between the two.
 
-    >>> three, four = (SumTerms(tuple(names), is_masked=True, is_fixed=True) for names in ("abc", "abcd"))
-    >>> describe_conflict(three, four, "risk")
-    'risk has other sites, so both studies together can reveal updates, above all of d'
+    Examples:
+        >>> three, four = (SumTerms(tuple(names), is_masked=True, is_fixed=True) for names in ("abc", "abcd"))
+        >>> describe_conflict(three, four, "risk")
+        'risk has other sites, so both studies together can reveal updates, above all of d'
     """
     if not (new.is_masked or old.is_masked):
         return None
-    exposed = {site for terms in (new, old) if terms.is_masked for site in terms.trainers}
+
     if not old.trainers:
         cause = "has terms that this site no longer knows"
     elif new.is_masked != old.is_masked:
@@ -89,6 +101,8 @@ def describe_conflict(new: SumTerms, old: SumTerms, name: str, *, has_other_data
         return f"{name} had other data here, so both studies together can reveal how this site's update has changed"
     else:
         return None
+
+    exposed = {site for terms in (new, old) if terms.is_masked for site in terms.trainers}
     # The others are exposed too if the weights differ, or with a third study.
     in_one = exposed & (set(new.trainers) ^ set(old.trainers))
     whose = f"updates, above all of {_join(in_one)}" if in_one else f"the updates of {_join(exposed)}"

@@ -53,7 +53,11 @@ class Rule(FileModel):
     def matches(self, study: ProposedStudy, site: str, delta: float, *, is_reviewed: bool) -> bool:
         """Return whether all conditions on the proposal hold at this site.
 
-        ``is_reviewed``: a steward has approved this code, task and schema for this data set.
+        Args:
+            study: The proposal, with its proposer.
+            site: This site's name. Further conditions apply if the study lists it as a trainer.
+            delta: The data set's delta, at which ``max_epsilon`` holds.
+            is_reviewed: Whether a steward has approved this code, task and schema for this data set.
         """
         return (
             ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
@@ -70,10 +74,12 @@ class Rule(FileModel):
     def _matches_training(self, study: ProposedStudy, delta: float) -> bool:
         proposal = study.proposal
         params = proposal.genesis.params
+
         # At the site's delta, because the proposer could choose one at which any epsilon looks small.
         epsilon = get_epsilon(PrivacyParams(params.privacy.noise, delta=round(delta * PICO)), proposal.rounds)
         training = decode_train_settings(proposal.genesis.training)
         reads_all = bool(params.privacy.noise or training.epochs)
+
         return (
             get_protection(params).is_confidential
             and not list_variations(proposal)
@@ -104,10 +110,16 @@ def has_unusual_codes(schema: bytes) -> bool:
 
 
 class DatasetPolicy(FileModel):
-    """A data set. ``epsilon`` at ``delta`` is its budget for all studies; ``validation`` is other data to score on.
+    """A data set that the site offers to studies.
 
-    No count or statistic in a report describes fewer than ``min_patients`` persons (STUDY-17). With
-    ``require_secure_aggregation``, it trains only in studies that mask its updates (STUDY-10).
+    Attributes:
+        path: Its file or folder. A relative path starts at the site's directory.
+        validation: Other data on which the site's validator scores.
+        epsilon: The privacy budget of all studies together, or None for no budget.
+        delta: The delta at which ``epsilon`` holds.
+        min_patients: No count or statistic in a report describes fewer persons (STUDY-17).
+        require_secure_aggregation: Whether it trains only in studies that mask its updates (STUDY-10).
+        approve: The rules of standing consent. A study that matches one of them needs no steward.
     """
 
     path: Annotated[str, parsed(text("a path"))]
@@ -187,5 +199,9 @@ def _overlap(first: str, second: str) -> bool:
 
 @functools.lru_cache  # a site reads its policy five times a second
 def parse_policy(name: str, content: str) -> SitePolicy:
-    """Return the policy in the YAML text of the file ``name``. **Raises** UsageError that names the line."""
+    """Return the policy in the YAML text of the file ``name``.
+
+    Raises:
+        UsageError: If the text is no valid policy. The message names the line.
+    """
     return read_model(SitePolicy, *parse_document(name, content, "site's policy", "`flobc docs sites`"))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.protocol.encoding import decode, encode
@@ -48,19 +48,30 @@ class MemberPresence:
         return self.software and f"FLoBC {self.software}, protocol version {self.protocol}"
 
 
+class _Proof(NamedTuple):
+    """A member ran at ``at_s`` or later, because it has repeated a nonce that this site drew then."""
+
+    at_s: int = 0
+    software: str = ""
+    protocol: int | None = None
+
+
 class Presence:
     """One site's heartbeats, and what it has heard. Times are this site's, in seconds since 1970. Not thread-safe."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
-        self._nonces: dict[bytes, int] = {}
-        self._last: dict[bytes, Heartbeat] = {}
-        self._newest: dict[bytes, Heartbeat] = {}
-        self._proven: dict[bytes, tuple[int, str, int | None]] = {}
-        self._answered: set[bytes] = set()
-        self._owes_answer = False
+        self._nonces: dict[bytes, int] = {}  # this site's own, with the times at which it drew them
         self._listening_since_s = 0
         self._heard_self_s: int | None = None
+
+        # By member: the heartbeat that arrived last, and the one that states the latest time.
+        self._last: dict[bytes, Heartbeat] = {}
+        self._newest: dict[bytes, Heartbeat] = {}
+        self._proven: dict[bytes, _Proof] = {}
+
+        self._answered: set[bytes] = set()
+        self._owes_answer = False
 
     def build_heartbeat(self, federation: FederationFile, now_s: int, *, is_retry: bool = False) -> bytes | None:
         """Return the encoded record that is due now, if any. With ``is_retry``, it replaces a lost one."""
@@ -71,6 +82,7 @@ class Presence:
         elif not (self._owes_answer or is_retry):
             return None
         self._owes_answer = False
+
         # A replay cannot displace a member's newest nonce. Its last one counts too, as its clock may have been reset.
         heard = {each.nonce for each in (*self._newest.values(), *self._last.values())}
         heartbeat = Heartbeat(next(reversed(self._nonces)), now_s, __version__, tuple(sorted(heard)))
@@ -85,6 +97,7 @@ class Presence:
             heartbeat = decode_body(Heartbeat, record)
         except (RemoteProtocolError, DataError):
             return
+
         if record.site != self._identity.public_key:
             if is_release(heartbeat.software):
                 self._on_heartbeat(record.site, heartbeat, now_s)
@@ -101,33 +114,36 @@ class Presence:
     def _on_heartbeat(self, key: bytes, heartbeat: Heartbeat, now_s: int) -> None:
         self._last[key] = heartbeat
         self._newest[key] = max(heartbeat, self._newest.get(key, heartbeat), key=lambda each: each.time_s)
+
         drawn = [self._nonces[nonce] for nonce in heartbeat.heard if nonce in self._nonces]
         was_online = self._is_online(key, now_s)
-        if drawn and (not was_online or max(drawn) >= self._proven[key][0]):
-            self._proven[key] = (max(drawn), heartbeat.software, heartbeat.protocol)
+        if drawn and (not was_online or max(drawn) >= self._proven[key].at_s):
+            self._proven[key] = _Proof(max(drawn), heartbeat.software, heartbeat.protocol)
+
         # A site that has just started gets an answer at once, but only one in each interval, whatever is replayed.
         if not (drawn and was_online) and key not in self._answered:
             self._answered.add(key)
             self._owes_answer = True
 
     def _is_online(self, key: bytes, now_s: int) -> bool:
-        return key in self._proven and _is_within(self._proven[key][0], now_s, OFFLINE_S)
+        return key in self._proven and _is_within(self._proven[key].at_s, now_s, OFFLINE_S)
 
     def _is_listening(self, now_s: int) -> bool:
         return self._heard_self_s is not None and _is_within(self._heard_self_s, now_s, _PAUSE_S)
 
     def _describe(self, key: bytes, now_s: int) -> MemberPresence:
+        is_listening = self._is_listening(now_s)
         if key == self._identity.public_key:
-            return MemberPresence(
-                "online" if self._is_listening(now_s) else "unknown", __version__, None, PROTOCOL_VERSION
-            )
-        proven_s, software, protocol = self._proven.get(key, (0, "", None))
+            return MemberPresence("online" if is_listening else "unknown", __version__, protocol=PROTOCOL_VERSION)
+
+        proof = self._proven.get(key, _Proof())
         if self._is_online(key, now_s):
-            return MemberPresence("online", software, None, protocol)
-        since_s = max(proven_s if proven_s <= now_s else 0, self._listening_since_s)
-        if self._is_listening(now_s) and now_s >= since_s + OFFLINE_S:
-            return MemberPresence("offline", software, since_s, protocol)
-        return MemberPresence("unknown", software, None, protocol)
+            return MemberPresence("online", proof.software, protocol=proof.protocol)
+
+        since_s = max(proof.at_s if proof.at_s <= now_s else 0, self._listening_since_s)
+        if is_listening and now_s >= since_s + OFFLINE_S:
+            return MemberPresence("offline", proof.software, since_s, proof.protocol)
+        return MemberPresence("unknown", proof.software, protocol=proof.protocol)
 
 
 def _is_within(start_s: int, now_s: int, length_s: int) -> bool:

@@ -33,6 +33,7 @@ def describe_recomputed(outcome: Outcome) -> str:
     proposal = outcome.study.proposed.proposal
     if not is_recomputed(proposal):
         return f"none, because the updates exceed {show_size(MAX_UPDATE_BYTES)} and the study has no --keep-updates"
+
     counts = [
         f"{report.recomputed} of {show_count(proposal.rounds, 'model')} by {name}"
         for name, report in sorted(outcome.reports.items())

@@ -12,16 +12,13 @@ from flobc.errors import DataError
 from flobc.studies.results.figures import parse_figures
 from flobc.study_proof.documents import require, validate_text
 from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
-from flobc.study_proof.record_files import (
-    read_signer,
-    read_statuses,
-)
+from flobc.study_proof.record_files import read_signer, read_statuses
 from flobc.study_proof.records import BoardRecord, Report, Status, Stop, decode_body, format_figures, verify_record
 
 ReportDefect = Literal["forged", "malformed", "late", "of another model", "from a site without a part"]
 STRANGER = "an unknown site"
 _MAX_SOFTWARE = 40
-"""Characters of a release's number, with room for a suffix."""
+"""The most characters that a release's number may have, with room for a suffix."""
 
 
 class IgnoredReportError(DataError):
@@ -74,12 +71,17 @@ def is_release(text: str) -> bool:
 
 
 def read_report(study: StartedStudy, record: BoardRecord) -> Report:
-    """Return a site's report about this study. **Raises** IgnoredReportError."""
+    """Return a site's report about this study.
+
+    Raises:
+        IgnoredReportError: If it is forged or malformed, is about another model, or its site took no part.
+    """
     card = study.proposed.version.find_card(record.site)
     if card is None or not verify_record(record, study.start.federation):
         raise IgnoredReportError("forged")
     if card.name not in study.consents:
         raise IgnoredReportError("from a site without a part")
+
     proposal = study.proposed.proposal
     try:
         report = decode_body(Report, record)
@@ -92,6 +94,7 @@ def read_report(study: StartedStudy, record: BoardRecord) -> Report:
             require(format_figures(json.loads(report.figures)) == report.figures, "its figures have another layout")
     except DataError as error:
         raise IgnoredReportError("malformed") from error
+
     is_expected = report.model is not None if proposal.rounds else report.model == proposal.start_digest
     if not is_expected:
         raise IgnoredReportError("of another model")
@@ -105,12 +108,18 @@ def find_reported_model(reports: Mapping[str, Report]) -> bytes | None:
 
 
 def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Outcome:
-    """Return what the sites have signed. Without an id, the proof's federation is trusted. **Raises** UsageError."""
+    """Return what the sites have signed. Without an id, the proof's federation is trusted.
+
+    Raises:
+        UsageError: If the study's proof or one of the records is invalid.
+    """
     study = read_proof(proof.study, federation_id)
     proposed = study.proposed
+
     require(len({(item.site, item.kind) for item in proof.records}) == len(proof.records), "a record is listed twice")
     members = {card.name for card in proposed.version.cards}
     require({item.site for item in proof.ignored} <= {*members, STRANGER}, "an ignored report names no member")
+
     reports = {}
     stop = None
     for record in proof.records:
@@ -123,4 +132,5 @@ def read_outcome(proof: OutcomeProof, federation_id: bytes | None = None) -> Out
             validate_text(f"the stop of {name}", stop.reason)
         else:
             require(record.kind == Status.__name__, "another record stands in the place of a status")
+
     return Outcome(study, reports, read_statuses(study, proof.records), stop, proof.ignored)

@@ -43,7 +43,7 @@ class Entry(BaseModel):
 
 
 class AuditLog:
-    """The file of a site's entries, one on each line. Methods **raise** OSError."""
+    """The file of a site's entries, one on each line. Methods raise OSError if the disk fails."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -56,11 +56,14 @@ class AuditLog:
         """Append an entry durably, unless the log has it."""
         if entry.id in self._known:
             return
+
         self._path.parent.mkdir(exist_ok=True)
         with self._path.open("a+b") as file:
             size = os.fstat(file.fileno()).st_size
             is_torn = size and os.pread(file.fileno(), 1, size - 1) != b"\n"  # after a crash, or on a full disk
-            file.write((b"\n" if is_torn else b"") + entry.model_dump_json().encode() + b"\n")
+            if is_torn:
+                file.write(b"\n")
+            file.write(entry.model_dump_json().encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
         self._known.add(entry.id)
@@ -82,10 +85,13 @@ def describe_record(record: BoardRecord) -> tuple[str, dict[str, Any]]:
         return "report" if report.figures else "report without figures", describe_body(report)
     if record.kind == Status.__name__:
         status = decode_body(Status, record)
-        return ": ".join(filter(None, (f"status {status.state}", status.reason))), {}
+        reason = f": {status.reason}" if status.reason else ""
+        return f"status {status.state}{reason}", {}
     if record.kind == Stop.__name__:
         return f"stop: {decode_body(Stop, record).reason}", {}
-    return {Consent.__name__: "consent", Start.__name__: "start"}.get(record.kind, "approval of other members"), {}
+    if record.kind in (Consent.__name__, Start.__name__):
+        return record.kind.lower(), {}
+    return "approval of other members", {}
 
 
 def describe_proposal(proposal: Proposal) -> dict[str, Any]:

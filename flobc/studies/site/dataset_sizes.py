@@ -25,7 +25,10 @@ def round_size(count: int) -> int:
     >>> [round_size(count) for count in (4, 5, 47, 1_234)]
     [0, 10, 50, 1200]
     """
-    return 0 if count < FEWEST_PERSONS else max(10, round(count, -max(1, len(str(count)) - 2)))
+    if count < FEWEST_PERSONS:
+        return 0
+    rounded_digits = max(1, len(str(count)) - 2)
+    return max(10, round(count, -rounded_digits))
 
 
 def measure_size(path: Path) -> int:
@@ -48,9 +51,13 @@ def compare_with_data(root: Path | None, overview: Overview) -> Iterator[str]:
     card = overview.federation.newest.find_card(overview.key)
     if root is None or card is None:
         return
+
     for name, dataset in overview.datasets.items():
         size = card.sizes.get(name)
-        if size and is_far(size, measured := measure_size(root / Path(dataset.path).expanduser())):
+        if not size:
+            continue
+        measured = measure_size(root / Path(dataset.path).expanduser())
+        if is_far(size, measured):
             yield (
                 f"{name} has about {measured} examples here, but its approved size is {size}, so studies give this "
                 f"site a wrong weight; renew the card with: flobc site card {root} --size {name}={measured}"
@@ -59,7 +66,10 @@ def compare_with_data(root: Path | None, overview: Overview) -> Iterator[str]:
 
 def compare_with_claims(table: SiteTable | None) -> Iterator[str]:
     """Yield a clause for each site that claims far more or fewer training examples than its agreed size."""
-    for row in () if table is None else table.rows:
+    if table is None:
+        return
+
+    for row in table.rows:
         claim = row.claimed_size
         if row.size and claim is not None and not _LEAST_TRAINED * row.size / _FAR <= claim <= _FAR * row.size:
             yield (

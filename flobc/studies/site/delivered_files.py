@@ -28,9 +28,14 @@ from flobc.study_proof.stored_study import find_study, list_proven, require_cons
 
 @dataclass(frozen=True)
 class VerifiedResult:
-    """The digest of a study's model. ``incomplete`` says why its files could not be compared with it.
+    """What a study's verified model and chain prove.
 
-    ``headers`` has the digests of the chain's headers, oldest first. ``statuses`` are those in the model's folder.
+    Attributes:
+        model: The model's digest.
+        incomplete: Why the model's files could not be compared with that digest, or None.
+        headers: The digests of the chain's headers, oldest first.
+        statuses: The sites' final statuses in the model's folder, by name.
+        files: Which files are proven.
     """
 
     model: bytes
@@ -41,13 +46,21 @@ class VerifiedResult:
 
 
 def read_result_table(study: StartedStudy, folder: Path) -> SiteTable | None:
-    """Return the table of sites for the chain in a verified folder. **Raises** FlobcError."""
+    """Return the table of sites for the chain in a verified folder.
+
+    Raises:
+        FlobcError: If the chain's file is missing or damaged.
+    """
     with closing(ExportReader(folder / CHAIN)) as reader:
         return read_site_table(reader, build_annotations(study).sites, reader.height)
 
 
 def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
-    """Verify a folder's model. **Raises** FlobcError unless the study's whole chain delivers it."""
+    """Verify that a folder has a study's whole chain, and the model that this chain delivers.
+
+    Raises:
+        FlobcError: If the model or the chain is invalid, belongs to another study, or is not the delivered one.
+    """
     chain = get_chain_id(study.genesis)
     incomplete = None
     report = None
@@ -57,27 +70,33 @@ def verify_result(study: StartedStudy, folder: Path) -> VerifiedResult:
     except IncompleteError as error:  # all else holds, but a library has converted the tensors
         incomplete = error
         height = error.height
+
     with closing(ExportReader(folder / CHAIN)) as reader:
         require_chain_id(reader.genesis, chain)
         is_replayed = verify_chain(reader, full=False).complete
         require_consented(study, reader)
+
         rounds = study.proposed.proposal.rounds
         if reader.height < rounds and has_ended_early(study.genesis, reader.records(), reader.height):
             rounds = reader.height
         if reader.first > 1 or reader.height != rounds:
             raise DataError("The study's chain does not have exactly its rounds.")
+
         headers = require_blocks(reader)
-        if height != (best := choose_height(reader)):
+        best = choose_height(reader)
+        if height != best:
             raise DataError(f"The study's model is that of round {height}, but its best one is that of round {best}.")
+
         vectors = (study.genesis.initial_model, *(digest for header in headers for digest in header.vectors))
         proven = list_proven(reader.study_proof) if reader.study_proof and find_study(reader) else ()
-        files = build_chain_inventory(reader, vectors, proven, is_replayed=is_replayed)
+        chain_files = build_chain_inventory(reader, vectors, proven, is_replayed=is_replayed)
+
     model = headers[height - 1].model if height else study.genesis.initial_model
     digests = tuple(map(compute_header_digest, headers))
     if report is None:
         return VerifiedResult(model, incomplete, digests)
+
     if height and report.head != digests[height - 1]:
         raise DataError(f"The study's model and its chain have different blocks at height {height}.")
-    return VerifiedResult(
-        model, None, digests, report.statuses, Inventory().join(report.files, MODEL).join(files, CHAIN)
-    )
+    files = Inventory().join(report.files, MODEL).join(chain_files, CHAIN)
+    return VerifiedResult(model, incomplete=None, headers=digests, statuses=report.statuses, files=files)

@@ -81,7 +81,11 @@ class SiteDirectory:
         self._state = self.root / "state.json"
 
     def load_secrets(self) -> SiteSecrets:
-        """Return the keys. Errors never quote the file. **Raises** DataError."""
+        """Return the site's name and keys.
+
+        Raises:
+            DataError: If the file is missing or damaged. The message never quotes the file.
+        """
         try:
             values = json.loads(self._read(self.secrets))["secrets"]
             return SiteSecrets(values["name"], Identity.from_seed(bytes.fromhex(values["key"])), values["tlsKey"])
@@ -89,13 +93,19 @@ class SiteDirectory:
             raise DataError(f"{self.secrets} is damaged; restore it from a copy.") from error
 
     def load_policy(self) -> SitePolicy:
-        """Return the policy. **Raises** UsageError that names the line."""
+        """Return the policy.
+
+        Raises:
+            UsageError: If the file is missing or invalid. The message names the line.
+        """
         return parse_policy(str(self.policy), self._read(self.policy).decode(errors="replace"))
 
     def read_state(self) -> SiteState | None:
-        """Return the state that this or an earlier release has stored, or None for a new site.
+        """Return the stored state, or None for a new site.
 
-        **Raises** VersionError if only another release can continue it, and DataError if it is damaged.
+        Raises:
+            VersionError: If only another release can continue with this state.
+            DataError: If the file is damaged.
         """
         if not self._state.exists():
             return None
@@ -112,14 +122,22 @@ class SiteDirectory:
         return state
 
     def load_state(self, key: bytes, federation: FederationFile) -> SiteState:
-        """Return the stored state, or that of a new site. **Raises** UsageError if it is another site's."""
+        """Return the stored state, or that of a new site.
+
+        Raises:
+            UsageError: If the state belongs to another key or federation, or ``read_state`` refuses it.
+        """
         state = self.read_state() or SiteState(key, federation)
         if (state.key, state.federation.id) != (key, federation.id):
             raise UsageError(f"{self._state} belongs to another key or federation; give each site its own directory.")
         return state
 
     def save_state(self, state: SiteState) -> None:
-        """Store the state durably. **Raises** OSError."""
+        """Store the state durably.
+
+        Raises:
+            OSError: If the file cannot be written.
+        """
         write_atomically(self._state, [encode_document(state)])
 
     def list_models(self) -> list[Path]:
@@ -145,21 +163,40 @@ def create_site(
     *,
     sizes: Mapping[str, int] | None = None,
 ) -> Card:
-    """Write a new site's directory, and return its card. ``standing`` has the ``code`` of each rule of consent.
+    """Write a new site's directory, with new keys.
 
-    ``datasets`` are the paths by name, and ``sizes`` are for the card. **Raises** UsageError, and then writes nothing.
+    Args:
+        root: The directory to create.
+        name: The site's name in the federation.
+        address: HOST:PORT at which other sites reach its validator, or an empty text if it never validates.
+        datasets: The path of each data set, by name.
+        slots: How many studies may run at once.
+        standing: The ``code`` of each rule of standing consent. Every data set gets these rules.
+        sizes: The numbers of examples that the card states, by data set.
+
+    Returns:
+        The site's public card.
+
+    Raises:
+        UsageError: If ``root`` is in use, or a name or the address is invalid. Nothing is written then.
     """
     require_new(root)
+
     seed = secrets.token_bytes(SEED_BYTES)
     keys = SiteSecrets(name, Identity.from_seed(seed), create_tls_key())
     card = create_card(keys, address, {**dict.fromkeys(datasets, 0), **(sizes or {})})
+
     rules = ", ".join(f"{{code: {code}}}" for code in standing)
     # In quotes, because Helm would read a name such as "no" as a truth value.
     listed = "".join(_DATASET.format(name=_quote(key), path=_quote(datasets[key]), rules=rules) for key in datasets)
+    policy = _POLICY_HEAD.format(slots=slots)
+    if listed:
+        policy += f"datasets:\n{listed}"
+
     with new_directory(root) as folder:
         values = {"secrets": {"name": name, "key": seed.hex(), "tlsKey": keys.tls_key}}
         create_private_file(folder / SECRETS, "key", json.dumps(values, indent=2) + "\n")
-        (folder / POLICY).write_text(_POLICY_HEAD.format(slots=slots) + (listed and f"datasets:\n{listed}"))
+        (folder / POLICY).write_text(policy)
         save_card(folder, card)
         for queue in QUEUES:
             (folder / REQUESTS / queue).mkdir(parents=True)
@@ -171,9 +208,15 @@ def _quote(text: str) -> str:
 
 
 def create_card(keys: SiteSecrets, address: str, sizes: Mapping[str, int]) -> Card:
-    """Return a site's card with a new certificate. ``sizes`` has every data set, with 0 if it states no size.
+    """Return a site's card with a new certificate.
 
-    **Raises** UsageError if a name or the address is invalid.
+    Args:
+        keys: The site's name, the key that signs the card, and the key of the certificate.
+        address: HOST:PORT at which other sites reach its validator, or an empty text if it never validates.
+        sizes: Every data set by name, with its number of examples, or 0 to state no size.
+
+    Raises:
+        UsageError: If a name or the address is invalid.
     """
     datasets = [f"{name}={size}" if size else name for name, size in sizes.items()]
     with explaining("The site cannot have this card"):
@@ -188,15 +231,21 @@ def get_card_path(root: Path, name: str) -> Path:
 
 
 def save_card(root: Path, card: Card) -> None:
-    """Write a site's card. **Raises** OSError."""
+    """Write a site's card into its directory."""
     write_atomically(get_card_path(root, card.name), [encode_document(card)])
 
 
 def load_document(cls: type[T], path: Path) -> T:
-    """Return the unchecked card or federation file that a user has named. **Raises** DataError."""
+    """Return the unchecked card or federation file that a user has named.
+
+    Raises:
+        DataError: If the file cannot be read, or is another kind of document.
+    """
     try:
         data = path.read_bytes()
     except OSError as error:
         raise DataError(f"Cannot read {path}: {error.strerror}; check the path and its permissions.") from error
-    with explaining(f"{path.name} is no {'card' if cls is Card else 'federation file'}", "ask its author for a copy"):
+
+    kind = "card" if cls is Card else "federation file"
+    with explaining(f"{path.name} is no {kind}", "ask its author for a copy"):
         return decode_document(cls, data, path.name)

@@ -9,13 +9,21 @@ from flobc.ops.doctor import CheckResult
 from flobc.studies.rules.presence import MemberPresence
 from flobc.studies.site.dataset_sizes import compare_with_data
 from flobc.studies.site.overview import Overview, StudyView
+from flobc.studies.site.study_folder import Progress
 
 
 def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> Iterator[CheckResult]:
-    """Yield what is wrong with a site and its studies, and what waits for its steward. ``root`` is its directory."""
+    """Yield what is wrong with a site and its studies, and what waits for its steward.
+
+    Args:
+        overview: What the site last reported.
+        now_s: The time in seconds since 1970, which shows whether the overview is stale.
+        root: The site's directory, if it is on this machine. Only then are the approved sizes compared with the data.
+    """
     if not overview.is_running(now_s):
         yield CheckResult("problem", "site", f"{overview.name} does not run; start it with flobc site run.")
         return
+
     for problem in overview.problems:
         yield CheckResult("problem", "site", problem)
     if not overview.has_board:
@@ -25,15 +33,18 @@ def examine_site(overview: Overview, now_s: int, root: Path | None = None) -> It
     if overview.ignored:
         counts = ", ".join(f"{count} {defect}" for defect, count in sorted(overview.ignored.items()))
         yield CheckResult("warning", "board", f"records without effect: {counts}.")
+
     for sentence in compare_with_data(root, overview):
         yield CheckResult("warning", "sizes", sentence)
     for name, dataset in overview.datasets.items():
         if dataset.budget is not None and dataset.spent is None:
             sentence = f"{name} was already used without noise, so with a budget the site declines all its studies."
             yield CheckResult("warning", "budget", sentence)
+
     if overview.changes:
         yield CheckResult("warning", "members", "a change waits for approvals.", "flobc federation show")
     yield from _examine_members(overview)
+
     for other in overview.other_versions:
         yield CheckResult("warning", f"study {other.name}", f"gets no answer from this site, because {other}.")
     for study in overview.studies:
@@ -49,7 +60,9 @@ def _examine_members(overview: Overview) -> Iterator[CheckResult]:
             yield CheckResult("warning", "members", f"{name} is {member}; tell its operator.")
         elif member.state == "online" and (member.software, member.protocol) != (own.software, own.protocol):
             yield CheckResult("warning", "members", _compare_releases(name, member, own))
-    if online := [name for name, member in overview.members.items() if member.state == "online"]:
+
+    online = [name for name, member in overview.members.items() if member.state == "online"]
+    if online:
         yield CheckResult("ok", "members", f"{len(online)} of {len(overview.members)} online: {', '.join(online)}")
 
 
@@ -64,33 +77,42 @@ def _compare_releases(name: str, member: MemberPresence, own: MemberPresence) ->
 
 
 def _examine_study(overview: Overview, study: StudyView) -> Iterator[CheckResult]:
-    check = f"study {study.name}"
+    subject = f"study {study.name}"
     own = study.sites.get(overview.name)
-    progress = study.progress
-    is_relevant = own is not None and own.state != "finished"
-    for finding in study.check.findings if study.check and is_relevant else ():
-        yield CheckResult("warning", check, f"{finding.topic}: {finding.sentence}")
+    state = None if own is None else own.state
+    failure = study.progress.failure if study.progress else None
+
+    if study.check and state not in (None, "finished"):
+        for finding in study.check.findings:
+            yield CheckResult("warning", subject, f"{finding.topic}: {finding.sentence}")
     for sentence in study.ignored:
-        yield CheckResult("warning", check, sentence)
-    if own is not None and own.state == "finished" and progress and progress.failure:
-        yield CheckResult("warning", check, progress.failure)
+        yield CheckResult("warning", subject, sentence)
+
+    if state == "finished" and failure:
+        yield CheckResult("warning", subject, failure)
     elif study.waits_for == "check":
-        yield CheckResult("ok", check, "the site tries it on its data")
-    elif own is not None and own.state == "waiting":
+        yield CheckResult("ok", subject, "the site tries it on its data")
+    elif state == "waiting":
         obstacle = f" At present, {overview.obstacle}." if overview.obstacle else ""
-        yield CheckResult(
-            "warning", check, f"waits for this site's answer.{obstacle}", f"flobc study show {study.name}"
-        )
-    elif own is not None and own.state == "failed":
-        details = f" {progress.failure}" if progress and progress.failure else ""
-        yield CheckResult("warning", check, f"has failed here, because {own.reason}.{details}")
-    elif own is not None and own.state == "running" and progress is not None:
-        problems = [*filter(None, [progress.failure]), *progress.problems]
-        for problem in problems:
-            yield CheckResult("problem", check, problem)
-        for name, answer in study.sites.items():
-            if answer.state in ("withdrawn", "failed", "consented"):
-                what = "has not started its nodes" if answer.state == "consented" else f"has left: {answer.reason}"
-                yield CheckResult("warning", check, f"{name} {what}")
-        if not problems:
-            yield CheckResult("ok", check, study.describe_stage())
+        remedy = f"flobc study show {study.name}"
+        yield CheckResult("warning", subject, f"waits for this site's answer.{obstacle}", remedy)
+    elif own is not None and state == "failed":
+        details = f" {failure}" if failure else ""
+        yield CheckResult("warning", subject, f"has failed here, because {own.reason}.{details}")
+    elif state == "running" and study.progress is not None:
+        yield from _examine_running(subject, study, study.progress)
+
+
+def _examine_running(subject: str, study: StudyView, progress: Progress) -> Iterator[CheckResult]:
+    problems = progress.list_problems()
+    for problem in problems:
+        yield CheckResult("problem", subject, problem)
+
+    for name, answer in study.sites.items():
+        if answer.state == "consented":
+            yield CheckResult("warning", subject, f"{name} has not started its nodes")
+        elif answer.state in ("withdrawn", "failed"):
+            yield CheckResult("warning", subject, f"{name} has left: {answer.reason}")
+
+    if not problems:
+        yield CheckResult("ok", subject, study.describe_stage())

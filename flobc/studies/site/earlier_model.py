@@ -45,19 +45,27 @@ class Origin:
 
 
 def load_origin(folder: Path, federation_id: bytes) -> Origin:
-    """Return the model in an exported folder. **Raises** UsageError, VerificationError."""
+    """Return the verified model in an exported folder.
+
+    Raises:
+        UsageError: If the folder holds no exported model.
+        VerificationError: If the model does not match its proof.
+    """
     if not is_model_folder(folder):
         raise UsageError(
             f"{folder.name} is neither a study nor a model's folder; write one with: flobc model export --out FOLDER"
         )
+
     report = verify_model(folder)
     manifest = json.loads((folder / MANIFEST).read_bytes())
     encoding = manifest.get(ENCODING, {})
     study = report.study if report.study and report.study.start.federation == federation_id else None
+    may_fit_record = (folder / VECTOR).stat().st_size < MAX_RECORD_BYTES
+
     return Origin(
         genesis=report.genesis,
         digest=bytes.fromhex(manifest["model_digest"]),
-        vector=(folder / VECTOR).read_bytes() if (folder / VECTOR).stat().st_size < MAX_RECORD_BYTES else b"",
+        vector=(folder / VECTOR).read_bytes() if may_fit_record else b"",
         encoding=read_encoding(encoding, folder.name) if encoding.get("format") == FORMAT else None,
         study=None if study is None else study.proposed,
         trainers=() if study is None else study.trainers,
@@ -65,15 +73,21 @@ def load_origin(folder: Path, federation_id: bytes) -> Origin:
 
 
 def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
-    """Return the model's own task, with the options ``asked`` that may differ. **Raises** UsageError for others."""
+    """Return the earlier model's own task, with those of the ``asked`` options that do not change the model.
+
+    Raises:
+        UsageError: If the model has no no-code task, or ``asked`` differs from it in another option.
+    """
     kind, _, rest = origin.genesis.task.partition(":")
     if kind != PREFIX:
         raise UsageError(f"The earlier model has the task {origin.genesis.task}; name it after the study's name.")
+
     known = replace(parse_data_name(rest), partition_by="", start_from="")
-    given = {item.name: getattr(asked, item.name) for item in fields(asked) if getattr(asked, item.name)}
     outcome = {}
     if (schema := origin.encoding) is not None:
         outcome = {"label": schema.label.name, "event": schema.label.event, "time": schema.time and schema.time.name}
+
+    given = {item.name: getattr(asked, item.name) for item in fields(asked) if getattr(asked, item.name)}
     for name, value in given.items():
         fixed = outcome.get(name, getattr(known, name))
         if name not in _FREE and value != fixed:
@@ -82,12 +96,17 @@ def continue_task(origin: Origin, asked: TaskUri) -> TaskUri:
 
 
 def start_from(proposal: Proposal, origin: Origin) -> Proposal:
-    """Return the proposal with this first model. **Raises** UsageError if its task has another model."""
+    """Return the proposal with this first model.
+
+    Raises:
+        UsageError: If the proposal's task has another model.
+    """
     if proposal.genesis.model != origin.genesis.model:
         raise UsageError(
             "The earlier model has other tensors, or reads its data otherwise, than the study's; use the task and the "
             "FLoBC version with which it was trained."
         )
+
     fits = origin.vector and len(encode(proposal)) + len(origin.vector) + _RECORD_BYTES <= MAX_RECORD_BYTES
     if fits:
         logger.warning("All members, and Kafka's operator, can read the earlier model in the proposal.")
@@ -96,5 +115,6 @@ def start_from(proposal: Proposal, origin: Origin) -> Proposal:
             "The earlier model is too large for a proposal. A site that has no part in its study needs a copy of its "
             "folder in DIR/models."
         )
+
     start = EarlierModel(origin.study.proposal.name if origin.study else "", origin.vector if fits else b"")
     return replace(proposal, genesis=replace(proposal.genesis, initial_model=origin.digest), start=start)

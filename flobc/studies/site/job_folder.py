@@ -66,7 +66,7 @@ class JobPlan(BaseModel):
 
 
 class JobFolder:
-    """The site's side of a job's folder. Methods **raise** OSError."""
+    """The site's side of a job's folder. Methods raise OSError if the disk fails."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -94,12 +94,21 @@ class JobFolder:
 
 
 def write_job_input(folder: Path, proposal: Proposal, plan: JobPlan, models: Iterable[Path]) -> None:
-    """Write a study's task. ``models`` are the site's exported models, of which one may be the study's first."""
+    """Write a study's task for its job or its supervisor.
+
+    Args:
+        folder: The input folder, which the study can only read.
+        proposal: The study, with its code and schema.
+        plan: What the site adds to it.
+        models: The folders of the site's exported models, of which one may be the study's first model.
+    """
     code = {**proposal.files, SCHEMA: proposal.schema, REQUIREMENTS: "\n".join(proposal.requirements).encode()}
     contents = {JOB_PLAN: plan.model_dump_json(indent=2).encode(), PROPOSAL: encode(proposal)}
-    for name, content in (contents | {f"{CODE}/{name}": content for name, content in code.items()}).items():
+    contents |= {f"{CODE}/{name}": content for name, content in code.items()}
+    for name, content in contents.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(content)
+
     if proposal.start is None:
         return
     digest = proposal.genesis.initial_model

@@ -220,12 +220,16 @@ class Overview(_Model):
     def describe_answer(self, study: StudyView, name: str) -> str:
         """Return an invited site's answer, and whether it is online if the study still needs it."""
         answer = study.sites[name]
-        if name == self.name or not (study.stage == "proposed" or name in study.awaited):
+        is_needed = study.stage == "proposed" or name in study.awaited
+        if name == self.name or not is_needed:
             return str(answer)
+
         presence = self.get_presence(name)
+        if presence.state == "unknown":
+            return f"{answer} (not known to be online)"
         if presence.state == "online" and presence.protocol not in (None, study.protocol):
             return f"{answer} (it runs {presence.describe_release()}, but the study needs version {study.protocol})"
-        return f"{answer} ({'not known to be online' if presence.state == 'unknown' else presence})"
+        return f"{answer} ({presence})"
 
     def describe_offline(self, study: StudyView) -> str:
         """Return a sentence about the offline sites that a study waits for, with the remedy, or an empty text."""
@@ -241,8 +245,11 @@ class Overview(_Model):
                 if study.reported
                 else f"If it does not continue, {study.proposer} can end it with: flobc study stop {study.name}"
             )
+
+        if not names:
+            return ""
         verb = "is" if len(names) == 1 else "are"
-        return f"{study.name} lacks {', '.join(names)}, which {verb} offline. {remedy}" if names else ""
+        return f"{study.name} lacks {', '.join(names)}, which {verb} offline. {remedy}"
 
     def find_study(self, name: str) -> StudyView | None:
         """Return the study with this name to which the site is bound, or else the newest one, or None."""
@@ -260,8 +267,9 @@ class Overview(_Model):
 
 def describe_datasets(site: Site, state: SiteState) -> dict[str, DatasetView]:
     """Return the site's data sets by name."""
-    views = {}
     masked = [item for item in list_trainings(state) if item.sums.is_masked]
+
+    views = {}
     for name, dataset in site.policy.datasets.items():
         spent = compute_spent(state.participations, name, dataset.delta)
         views[name] = DatasetView(
@@ -295,6 +303,7 @@ def describe_studies(site: Site, state: SiteState, board: Board, own: Iterable[P
         if item.proof is not None and is_hidden and item.has_readable_proof:
             started = read_proof(item.proof)
             studies[item.study] = BoardStudy(started.proposed, started=started)
+
     return [_describe_study(site, state, board, study) for study in studies.values()]
 
 
@@ -308,14 +317,20 @@ def list_other_versions(state: SiteState, board: Board) -> tuple[OtherVersion, .
 def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStudy) -> StudyView:
     proposed = study.proposed
     proposal = proposed.proposal
+
     sites = {name: _find_answer(study, name) for name in proposal.sites}
     own = state.find(proposed.id)
     card = proposed.version.find_card(state.key)
     if own is not None and card is not None:  # a former key may have consented
         sites[card.name] = _describe_own(own)
+
     dataset = site.policy.datasets.get(proposal.dataset)
     is_waiting = not own and study.is_open and card is not None and card.name in sites
-    after = compute_spent_with(state, proposed, dataset.delta) if dataset and is_waiting else None
+    epsilon_after = None
+    if dataset and is_waiting:
+        spent = compute_spent_with(state, proposed, dataset.delta)
+        epsilon_after = spent if isfinite(spent) else None
+
     return StudyView(
         digest=proposed.id,
         name=proposal.name,
@@ -327,7 +342,7 @@ def _describe_study(site: Site, state: SiteState, board: Board, study: BoardStud
         sites=sites,
         chain=get_chain_id(study.started.genesis) if study.started and proposal.rounds else None,
         validators=tuple(study.started.validator_addresses if study.started else ()),
-        epsilon_after=after if after is not None and isfinite(after) else None,
+        epsilon_after=epsilon_after,
         is_reviewed=bool(own and own.approved_code),
         kind=proposal.kind,
         series=proposal.series,
@@ -342,14 +357,12 @@ def _describe_check(site: Site, study: ProposedStudy, *, is_waiting: bool) -> Ch
     check = site.checks.get(study.id)
     if check is None:
         return None
+
     dataset = site.policy.datasets[study.proposal.dataset]
-    figures = check.figures if is_waiting and dataset.epsilon is None and not check.error else None
-    return CheckView(
-        findings=check.findings,
-        patients=check.patients,
-        trained=check.trained,
-        figures=figures and release_figures(figures, dataset, study.proposal),
-    )
+    preview = None
+    if is_waiting and check.figures and dataset.epsilon is None and not check.error:
+        preview = release_figures(check.figures, dataset, study.proposal)
+    return CheckView(findings=check.findings, patients=check.patients, trained=check.trained, figures=preview)
 
 
 def _find_answer(study: BoardStudy, name: str) -> Answer:
@@ -357,7 +370,9 @@ def _find_answer(study: BoardStudy, name: str) -> Answer:
         return Answer(state=status.state, reason=status.reason)
     if name in (study.started.consents if study.started else study.consents):
         return Answer(state="consented")
-    return Answer(state="waiting" if study.is_open else "left out" if name in study.consents else "no answer")
+    if study.is_open:
+        return Answer(state="waiting")
+    return Answer(state="left out" if name in study.consents else "no answer")
 
 
 def _describe_own(item: Participation) -> Answer:
@@ -373,6 +388,7 @@ def _find_stage(study: BoardStudy, sites: Mapping[str, Answer], own: Participati
         return "stopped"
     if own is not None and own.proof is not None and (own.end is None or own.finished_s):
         return "finished" if own.finished_s else "running"
+
     # This site has only the others' word, so one of them is not enough.
     states = Counter(sites[name].state for name in study.started.consents)
     if states["finished"] > states["running"] + states["consented"]:

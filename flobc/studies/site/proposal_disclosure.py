@@ -80,14 +80,27 @@ class Sample:
 def find_sample(
     root: Path | None, datasets: Mapping[str, DatasetView], name: str, data: Path | None, schema: Path | None
 ) -> Sample:
-    """Return the sample for a study of the data set ``name``. ``root`` is the site's directory, if it is here."""
+    """Return what the proposer has to describe a study's model.
+
+    Args:
+        root: The site's directory, or None if it is on another machine.
+        datasets: All data sets of the site, by name.
+        name: The study's data set.
+        data: The path of ``--data``. If this is one of the site's data sets, its budget and threshold apply too.
+        schema: The path of ``--schema``.
+    """
     paths = {each: root / Path(view.path).expanduser() for each, view in datasets.items()} if root else {}
     readable = {each: path for each, path in paths.items() if os.access(path, os.R_OK)}
     in_data = [each for each, path in readable.items() if data and _is_same_data(data, path)]
-    views = [view for each, view in datasets.items() if each in (name, *in_data)]
-    own, examples = (data, None) if in_data else (readable.get(name), data)
-    fewest = max((view.min_patients for view in views), default=FEWEST_PERSONS)
-    return Sample(own, examples, schema, any(view.budget is not None for view in views), min_patients=fewest)
+
+    views = [view for each, view in datasets.items() if each == name or each in in_data]
+    return Sample(
+        own=data if in_data else readable.get(name),
+        examples=None if in_data else data,
+        schema=schema,
+        has_budget=any(view.budget is not None for view in views),
+        min_patients=max((view.min_patients for view in views), default=FEWEST_PERSONS),
+    )
 
 
 def _is_same_data(first: Path, second: Path) -> bool:
@@ -97,7 +110,11 @@ def _is_same_data(first: Path, second: Path) -> bool:
 
 @contextmanager
 def reading_public_examples(sample: Sample) -> Iterator[Path | None]:
-    """Context manager: yield the data that a task's code may read. **Raises** UsageError if it needs more."""
+    """Context manager: yield the path of the examples that a task's code may read, or None.
+
+    Raises:
+        UsageError: If there are no public examples, and the task fails without data.
+    """
     if sample.examples is not None:
         logger.warning(
             "All members see whatever the task puts into its model from %s, so these examples must be public.",
@@ -105,6 +122,7 @@ def reading_public_examples(sample: Sample) -> Iterator[Path | None]:
         )
         yield sample.examples
         return
+
     try:
         yield None
     except (DataError, FileNotFoundError) as error:
@@ -116,9 +134,15 @@ def reading_public_examples(sample: Sample) -> Iterator[Path | None]:
 
 
 def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
-    """Return the schema of a table, or no bytes for other data. ``is_private``: the study has differential privacy.
+    """Return the schema of a table, or no bytes for other data.
 
-    **Raises** UsageError if the proposal would reveal a person.
+    Args:
+        task: The researcher's no-code task.
+        sample: The data or the given schema from which the result is derived.
+        is_private: Whether the study has differential privacy.
+
+    Raises:
+        UsageError: If there is nothing to derive a schema from, or the proposal would reveal a person.
     """
     if task.has_chats:
         counted = f"each {task.group_by!r}" if task.group_by else "a chat"
@@ -126,29 +150,34 @@ def describe_data(task: TaskUri, sample: Sample, *, is_private: bool) -> bytes:
         return b""
     if sample.schema is not None:
         return _format(_read_given(sample.schema, task, sample, is_private=is_private))
+
     if sample.path is None:
         raise UsageError("The site's data set cannot be read from here; give a --schema, or examples with --data.")
     loaded = load_own(sample.path, build_data_options(replace(task, schema=""), None))
     if loaded.training is None:
         _validate_images(sample.path.name, loaded, sample)
         return b""
+
     if sample.has_budget:  # also with --data, which may be an extract of the data set
         raise UsageError(f"{_BUDGET}; give {_PUBLIC_SCHEMA}.")
     if is_private:
         require_private_encoding(task)
-    return _format(_protect(read_encoding(loaded.encoding, sample.path.name), sample.path, task, sample))
+    exact = read_encoding(loaded.encoding, sample.path.name)
+    return _format(_protect(exact, sample.path, task, sample))
 
 
 def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
     """Return the schema of a model from outside the federation. It cannot be changed, because the weights need it.
 
-    **Raises** UsageError if it has the site's own exact statistics, or anything that is rare at the site.
+    Raises:
+        UsageError: If it has the site's own exact statistics, or anything that is rare at the site.
     """
     if _is_own(encoding, sample):
         raise UsageError(
             "The earlier model has exact statistics of the site's data, which all members would see; "
             "train it in a study."
         )
+
     if not sample.is_schema_public:
         common = None
         if sample.own is not None and not sample.has_budget:
@@ -160,6 +189,7 @@ def describe_model(encoding: TableEncoding, sample: Sample) -> bytes:
                 "All members would see the earlier model's columns and values, and those of private rows can reveal "
                 "single persons; add --schema-is-public if they reveal no person."
             )
+
     logger.warning("All members see the earlier model's columns and values, and the exact means of its training data.")
     return _format(encoding)
 
@@ -170,22 +200,29 @@ def _list_values(encoding: TableEncoding) -> list[tuple[object, ...]]:
 
 
 def _is_own(encoding: TableEncoding, sample: Sample) -> bool:
-    training = None if sample.own is None else load_own(sample.own, DataOptions(encoding=encoding.to_json())).training
+    """Return whether an encoding has exact statistics of the site's own data."""
+    if sample.own is None:
+        return False
+    training = load_own(sample.own, DataOptions(encoding=encoding.to_json())).training
     return training is not None and is_derived_from(encoding, training)
 
 
 def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) -> TableEncoding:
+    """Return the schema of ``--schema`` in a form that all members may see."""
     schema = read_schema(path)
     require_same_outcome(schema, task.event, task.time)
     if task.drop:
         raise UsageError(f"{path.name} decides which columns are read; give --drop to flobc data describe instead.")
+
     is_own = _is_own(schema, sample)
     if sample.is_schema_public and not is_own:
         return schema
+
     # It may be of last week's table, which no comparison can show.
     if sample.own is not None and not (sample.has_budget or is_private):
         logger.warning("%s gives the columns. Its values and means stay only with --schema-is-public.", path.name)
         return _protect(schema, sample.own, task, sample)
+
     if is_own:
         raise UsageError(
             f"{path.name} has exact statistics of the site's data, which no privacy budget covers; "
@@ -198,19 +235,22 @@ def _read_given(path: Path, task: TaskUri, sample: Sample, *, is_private: bool) 
 
 
 def _read_rows(path: Path, encoding: TableEncoding, min_patients: int, where: Sequence[str] = ()) -> Table:
-    """Return the included rows. **Raises** DataError, also if the encoding's codes would reveal a person."""
+    """Return the included rows, or raise DataError if the encoding's codes would reveal a person."""
     whole = read_tables(path)
-    included, _ = drop_unlabelled(select_eligible(whole, where, encoding)[0], encoding.label, encoding.time)
+    eligible, _ = select_eligible(whole, where, encoding)
+    included, _ = drop_unlabelled(eligible, encoding.label, encoding.time)
     require_frequent_codes(encoding, whole, included, min_patients)
     return included
 
 
 def _protect(encoding: TableEncoding, path: Path, task: TaskUri, sample: Sample) -> TableEncoding:
+    """Return the encoding without what is rare in the table at ``path``, and warn of what it still shows."""
     table = _read_rows(path, encoding, sample.min_patients, task.where)
     try:
         protected, sentences = protect_encoding(encoding, table, sample.min_patients)
     except DataError as error:
         raise UsageError(f"{error} You can give {_PUBLIC_SCHEMA} instead.") from error
+
     logger.warning(
         "All members see the schema of %s: its columns, the values that at least %d persons have, and rounded means "
         "and scales without outliers. %s",
@@ -232,6 +272,7 @@ def _validate_images(name: str, loaded: LoadedData, sample: Sample) -> None:
         )
     if sample.has_budget and sample.examples is None:
         raise UsageError(f"{_BUDGET}; give {_PUBLIC_EXAMPLES}, in a folder for each class.")
+
     parts = (loaded.splits.train, loaded.splits.validation, loaded.splits.test)
     counts = Counter(loaded.encoding["classes"][label] for part in parts for label in part.labels)
     rare = sorted(each for each, count in counts.items() if count < sample.min_patients)

@@ -35,17 +35,21 @@ from flobc.study_proof.records import Proposal
 from flobc.text.did_you_mean import suggest
 
 _TURN_S = 24 * 3600
-"""Between the deadlines in a series. After the default week, the eighth is still within reach of standing consent."""
+"""The time between the deadlines in a series. After the default week, standing consent still covers the eighth."""
 
 
 @dataclass(frozen=True)
 class Terms:
-    """What a proposal says beside its task and settings. ``Proposal`` has the meanings.
+    """What a proposal says beside its task and settings. ``Proposal`` explains the fields that are not listed here.
 
-    Without ``sites``, all members with the data set are invited; to a validation, only those that did not train the
-    model, if there are any. The minima default to those of standing consent.
-    ``sizes`` replace the approved sizes of the sites that they name. With None, the study has no agreed sizes.
-    A study that ``is_training`` has rounds. Small models are always compared with each site alone.
+    Attributes:
+        sites: The invited sites. By default, all members with the data set are invited; to a validation, only those
+            that did not train the model, if there are any.
+        min_sites: The fewest sites with which the study starts. The default suits standing consent.
+        min_validators: The fewest validators with which it starts. The default suits standing consent.
+        sizes: These replace the approved sizes of the sites that they name. With None, the study has no agreed sizes.
+        is_training: Whether the study has rounds.
+        compare_alone: Whether each site also trains alone. It always does so for a small model.
     """
 
     name: str
@@ -71,35 +75,50 @@ def build_proposal(
     sample: Sample,
     origin: Origin | None = None,
 ) -> Proposal:
-    """Return the proposal of a task's name, or of a no-code task. ``given`` are the researcher's parameters.
+    """Build the proposal of one study.
 
-    ``origin`` is the model from which the study starts.
+    Args:
+        version: The federation's present members.
+        terms: The study's name, purpose, data set and sites.
+        task: The name of a task, or a no-code task.
+        given: The researcher's parameters for the chain and the training.
+        sample: The data from which the model may be described.
+        origin: The earlier model from which the study starts, if any.
 
-    **Raises** UsageError if no chain can run with these values.
+    Returns:
+        The unsigned proposal. Its genesis has a fresh salt, and no members yet.
+
+    Raises:
+        UsageError: If no chain can run with these values, or the proposal would reveal a person.
     """
     invited = _choose_sites(version, terms, origin)
     counted = [card for card in invited if card.name not in terms.held_out]
     if not counted:
         raise UsageError("--hold-out leaves no site to train; to measure a model, use --start-from with --rounds 0.")
+
     is_masked = bool(given.get("secure_aggregation"))
     min_sites = _count_min_sites(terms, counted, is_masked=is_masked)
     if is_masked and _lacks_sizes(terms, counted):  # otherwise one site's claim could move the others' weights
         given = {"weight_by": "equal", **given}
+
     schema = b""
     if isinstance(task, TaskUri):
         task = task if origin is None else continue_task(origin, task)
-        schema = _describe(task, given, sample, origin)
+        schema = _derive_schema(task, given, sample, origin)
+
     with _entering_task(task, terms.dataset, schema, sample) as (name, data):
         fixed = {"task": name, "data_dir": data, "trainers": len(counted), "sync": "bsp", "min_updates": min_sites}
         settings, loaded = resolve({**_inherit(origin), **given, **fixed}, purpose="study")
         can_compare = not has_capability(loaded, PartitionedTask)
         if terms.compare_alone and not can_compare:
             raise UsageError(f"{loaded.name} shows no test examples to compare on; leave --compare-alone out.")
+
         genesis, _ = build_genesis(settings, loaded, (), ())
         warn_of_single_step(settings.training, settings.params)
         code = find_task_code(name)
         files = {} if code is None else code.read_files()
-    trainers = [card.name for card in counted if terms.is_training]
+
+    trainers = [card.name for card in counted] if terms.is_training else []
     approved = version.get_sizes(terms.dataset, trainers) if genesis.params.weights.weight_by == "examples" else {}
     proposal = Proposal(
         version=compute_digest(version),
@@ -128,20 +147,30 @@ def build_proposal(
 def build_series(
     version: FederationVersion, terms: Terms, task: str | TaskUri, given: Given, sample: Sample, origin: Origin | None
 ) -> list[Proposal]:
-    """Return the same proposal once for each invited site, with this site held out. **Raises** UsageError."""
+    """Return the same proposal once for each invited site, with this site held out.
+
+    The arguments are those of ``build_proposal``.
+
+    Raises:
+        UsageError: If the study has secure aggregation, the sites are too few or too many, or a name is too long.
+    """
     if given.get("secure_aggregation"):
         raise UsageError(
             "--leave-one-site-out would undo --secure-aggregation, because the sums of its studies together reveal "
             "each site's update; use --hold-out for one site."
         )
+
     invited = _choose_sites(version, terms, origin)
     if not 2 <= len(invited) <= MAX_OPEN_PROPOSALS:
         raise UsageError(f"--leave-one-site-out needs 2 to {MAX_OPEN_PROPOSALS} sites; choose them with --sites.")
     with explaining("The series cannot be proposed", "choose a shorter name"):
         validate_names(*(name_fold(terms.name, card.name) for card in invited))
+
     first = build_proposal(version, replace(terms, held_out=(invited[0].name,)), task, given, sample, origin)
     is_sized = terms.sizes is not None and first.genesis.params.weights.weight_by == "examples"
-    sizes = (version.get_sizes(terms.dataset, first.sites) if is_sized else {}) | first.sizes
+    approved = version.get_sizes(terms.dataset, first.sites) if is_sized else {}
+    sizes = approved | first.sizes
+
     return [
         replace(
             first,
@@ -161,7 +190,8 @@ def build_series(
 def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
     """Return what the proposer's site would report about its patients, or None if only the site can tell.
 
-    **Raises** DataError if the site's data does not fit the proposal.
+    Raises:
+        DataError: If the site's data does not fit the proposal.
     """
     options = find_options(proposal)
     if options is None or sample.own is None or sample.has_budget:
@@ -171,9 +201,15 @@ def preview_figures(proposal: Proposal, sample: Sample) -> SiteFigures | None:
 
 
 def _count_min_sites(terms: Terms, counted: list[Card], *, is_masked: bool) -> int:
-    # If a masked sum needs every site, nobody gains a second sum by keeping one out (STUDY-27).
-    usual = len(counted) if is_masked else min(FEWEST_HIDING, len(counted))
-    min_sites = terms.min_sites or (usual if terms.is_training else 1)
+    if not terms.is_training:
+        default = 1
+    elif is_masked:
+        # If a masked sum needs every site, an attacker gains no second sum by keeping one out (STUDY-27).
+        default = len(counted)
+    else:
+        default = min(FEWEST_HIDING, len(counted))
+
+    min_sites = terms.min_sites or default
     if min_sites > len(counted):
         raise UsageError(f"--min-sites is {min_sites}, but only {len(counted)} sites are invited; lower it.")
     if is_masked and min_sites < MIN_MASKED_UPDATES:
@@ -187,24 +223,30 @@ def _lacks_sizes(terms: Terms, trainers: list[Card]) -> bool:
 
 
 def _count_validators(terms: Terms, trainers: list[Card]) -> int:
-    able = sum(bool(card.address) for card in trainers)
-    return (terms.min_validators or max(1, min(FEWEST_VALIDATORS, able))) if terms.is_training else 0
+    if not terms.is_training:
+        return 0
+    with_address = sum(bool(card.address) for card in trainers)
+    return terms.min_validators or max(1, min(FEWEST_VALIDATORS, with_address))
 
 
 def _inherit(origin: Origin | None) -> Given:
     """Return the settings on which the earlier model's digest depends, and the division of the sites' examples."""
     if origin is None:
         return {}
-    return {
-        "chunk_size": origin.genesis.model.chunk_size,
-        **({"seed": origin.study.proposal.seed} if origin.study else {}),
-    }
+
+    inherited = {"chunk_size": origin.genesis.model.chunk_size}
+    if origin.study is not None:
+        inherited["seed"] = origin.study.proposal.seed
+    return inherited
 
 
-def _describe(task: TaskUri, given: Given, sample: Sample, origin: Origin | None) -> bytes:
+def _derive_schema(task: TaskUri, given: Given, sample: Sample, origin: Origin | None) -> bytes:
     if origin is None or origin.encoding is None:
-        return describe_data(task, sample, is_private=bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier")))
-    return describe_model(origin.encoding, sample) if origin.study is None else origin.study.proposal.schema
+        is_private = bool(given.get("dp_epsilon") or given.get("dp_noise_multiplier"))
+        return describe_data(task, sample, is_private=is_private)
+    if origin.study is None:
+        return describe_model(origin.encoding, sample)
+    return origin.study.proposal.schema
 
 
 def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | None) -> list[Card]:
@@ -214,13 +256,16 @@ def _choose_sites(version: FederationVersion, terms: Terms, origin: Origin | Non
         raise UsageError(
             f"No member has a data set {terms.dataset!r}{suggest(terms.dataset, known)} See: flobc federation show"
         )
-    for name in (*terms.sites, *terms.held_out):
+
+    named = (*terms.sites, *terms.held_out)
+    for name in named:
         if name not in cards:
             raise UsageError(
                 f"{name} is not a member with the data set {terms.dataset}; choose among {', '.join(cards)}."
             )
+
     if terms.sites:
-        return [card for name, card in cards.items() if name in (*terms.sites, *terms.held_out)]
+        return [card for name, card in cards.items() if name in named]
     trained = origin.trainers if origin and not terms.is_training else ()
     return [card for name, card in cards.items() if name not in trained] or list(cards.values())
 
@@ -233,20 +278,23 @@ def _entering_task(task: str | TaskUri, dataset: str, schema: bytes, sample: Sam
             # The schema says which columns are unused, so other sites need not have them.
             yield str(replace(task, path=dataset, schema=SCHEMA if schema else "", drop=())), data
         return
-    name, folder = _enter_code(task)
+
+    name, folder = _locate_code(task)
     reading = nullcontext(sample.path) if find_task_code(task) is None else reading_public_examples(sample)
     with reading as examples, _arrange_data(dataset, examples, schema) as data, chdir(folder):
         yield name, data / dataset
 
 
-def _enter_code(task: str) -> tuple[str, Path]:
-    """Return the folder of a task's code, and the name that the task has in this folder."""
+def _locate_code(task: str) -> tuple[str, Path]:
+    """Return the name that a task has inside the folder of its code, and this folder."""
     code = find_task_code(task)
     if code is None:
         return task, Path.cwd()
+
     for path in code.files:
         if path.name.endswith(COMMON_SUFFIX):
             require_public(path)
+
     kind, colon, rest = task.partition(":")
     if kind == SCRIPT:
         file, arguments = split_script_name(rest)

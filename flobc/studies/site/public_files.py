@@ -22,10 +22,15 @@ from flobc.study_proof.records import BoardRecord
 
 
 def read_overview(client: SiteClient) -> Overview:
-    """Return what the site last reported. **Raises** DataError if it has never run."""
+    """Return what the site last reported. If it has stopped since, the overview has no time and no members online.
+
+    Raises:
+        DataError: If the site has never run, or this release cannot read its overview.
+    """
     data = client.read(OVERVIEW)
     if data is None:
         raise DataError("No site has run here; name yours with --dir or --release, and start it with: flobc site run")
+
     try:
         overview = Overview.model_validate_json(data)
     except ValidationError as error:
@@ -33,13 +38,18 @@ def read_overview(client: SiteClient) -> Overview:
         with suppress(ValueError, RecursionError):
             needed = find_release(json.loads(data)) or needed
         raise DataError(f"The site's {OVERVIEW} cannot be read; use FLoBC as the site does ({needed}).") from error
+
     if client.has_ended() or not overview.is_running(int(time.time())):
         return overview.model_copy(update={"time_s": 0, "members": {}})
     return overview
 
 
 def read_outcome_proof(client: SiteClient, study: StudyView) -> OutcomeProof | None:
-    """Return the unchecked records about a study's end, or None if it has not started. **Raises** DataError."""
+    """Return the unchecked records about a study's end, or None if it has not started.
+
+    Raises:
+        DataError: If the site's file is damaged.
+    """
     data = client.read(f"{OUTCOMES}/{study.digest.hex()}")
     try:
         return None if data is None else decode(OutcomeProof, data)
@@ -48,7 +58,11 @@ def read_outcome_proof(client: SiteClient, study: StudyView) -> OutcomeProof | N
 
 
 def copy_results(client: SiteClient, study: StudyView, folder: Path) -> None:
-    """Copy the site's model and chain of a study, if it has them. **Raises** FlobcError."""
+    """Copy the site's model and chain of a study into ``folder``, if the site has them.
+
+    Raises:
+        FlobcError: If a file cannot be copied, or lies outside the study's results.
+    """
     for file in study.files:
         if not is_inside(file):
             raise DataError(f"The site names the file {file!r}, which lies outside the study's results.")
@@ -57,7 +71,11 @@ def copy_results(client: SiteClient, study: StudyView, folder: Path) -> None:
 
 
 def read_study(client: SiteClient, overview: Overview, study: StudyView) -> ProposedStudy:
-    """Return a study's proposal, checked against its digest. **Raises** DataError."""
+    """Return a study's proposal, checked against its digest.
+
+    Raises:
+        DataError: If the site's copy is damaged or has another digest.
+    """
     try:
         record = decode(BoardRecord, client.read(f"{PROPOSALS}/{study.digest.hex()}") or b"")
     except RemoteProtocolError as error:

@@ -75,7 +75,8 @@ def get_queue(request: Request) -> Queue:
 
 def encode_request(request: Request, user: str = "") -> bytes:
     """Return a request as a line with its kind and its ``user``, and its canonical encoding."""
-    return " ".join((type(request).__name__, *user.split())).encode() + b"\n" + encode(request)
+    line = " ".join([type(request).__name__, *user.split()])
+    return line.encode() + b"\n" + encode(request)
 
 
 def describe_author(data: bytes, owner: str | None) -> str:
@@ -84,9 +85,14 @@ def describe_author(data: bytes, owner: str | None) -> str:
     >>> describe_author(b"Approve steward", "site")
     'site, who claims to be steward'
     """
-    stated = data.partition(b"\n")[0].partition(b" ")[2][:MAX_QUOTED].decode(errors="replace")
+    line, _, _ = data.partition(b"\n")
+    _, _, user = line.partition(b" ")
+    stated = user[:MAX_QUOTED].decode(errors="replace")
+
     known = owner or "a user of the queue"
-    return known if stated in ("", owner) or not stated.isprintable() else f"{known}, who claims to be {stated}"
+    if stated in ("", owner) or not stated.isprintable():
+        return known
+    return f"{known}, who claims to be {stated}"
 
 
 def describe_request(request: Request) -> str:
@@ -96,15 +102,21 @@ def describe_request(request: Request) -> str:
 
 
 def decode_request(queue: Queue, data: bytes) -> Request:
-    """Return a request from a queue. **Raises** DataError if it is malformed, or belongs into the other queue."""
+    """Return a request from a queue.
+
+    Raises:
+        DataError: If it is malformed, belongs in the other queue, or proposes a study of another protocol version.
+    """
     line, _, body = data.partition(b"\n")
     name = line.partition(b" ")[0]
     kind = next((kind for kind in _KINDS[queue] if kind.__name__.encode() == name), None)
     if kind is None:
         raise DataError(f"the queue {queue} takes no such request")
+
     version = find_protocol(body) if kind is Proposal else None
     if version is not None and not is_current_protocol(version):
         raise DataError(f"the proposal has {describe_protocol(version)}; propose it with the site's release")
+
     try:
         request: Request = decode(kind, body)
     except RemoteProtocolError as error:

@@ -122,10 +122,13 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
     """Yield what a study is, and what it would read and reveal, as names and values."""
     view = review.view
     proposal = review.study.proposal
+
     yield "study", f"{proposal.name}, proposed by {view.proposer}"
     yield "purpose", proposal.purpose
     yield "digest", compute_review_digest([view]).hex()
-    yield "stage", view.describe_stage() + (view.reason and f", because {view.reason}")
+
+    reason = f", because {view.reason}" if view.reason else ""
+    yield "stage", view.describe_stage() + reason
     if view.stage == "proposed":
         deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
         yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
@@ -133,16 +136,20 @@ def show_terms(review: Review) -> Iterator[tuple[str, str]]:
         yield f"site {name}", review.overview.describe_answer(view, name)
     if offline := review.overview.describe_offline(view):
         yield "offline", offline
-    yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
+
+    location = f", here {review.dataset.path}" if review.dataset else ""
+    yield "data set", proposal.dataset + location
     yield from show_design(proposal)
     if proposal.rounds:
         yield from show_weights(review.study)
         yield "privacy", _show_privacy(review)
         yield from _show_readers(review)
     yield "report", _show_report(review)
-    yield from (("conflict", clause) for clause in view.conflicts)
-    yield from (("caution", sentence) for sentence in _list_cautions(review))
-    yield from (("caution", sentence) for sentence in compare_with_claims(view.site_table))
+
+    for clause in view.conflicts:
+        yield "conflict", clause
+    for sentence in (*_list_cautions(review), *compare_with_claims(view.site_table)):
+        yield "caution", sentence
     if proposal.rounds and (note := describe_site_scores(proposal.genesis.params, len(_list_validators(review)))):
         yield "note", note
 
@@ -154,19 +161,22 @@ def show_design(proposal: Proposal) -> Iterator[tuple[str, str]]:
     yield "needs", show_count(proposal.min_sites, "site") + validators
     if proposal.held_out:
         yield "only measures", ", ".join(proposal.held_out)
+
     yield from _show_task(proposal)
     if (start := proposal.start) is not None:
         origin = f"the study {start.study}" if start.study else "outside the federation"
         weights = "its weights are in the proposal" if start.vector else "each site needs a copy"
         yield "earlier model", f"{proposal.genesis.initial_model.hex()[:12]}, from {origin}; {weights}"
+
     if proposal.rounds:
-        yield "rounds", f"{proposal.rounds}{'; then each site also trains alone' if proposal.compare_alone else ''}"
+        alone = "; then each site also trains alone" if proposal.compare_alone else ""
+        yield "rounds", f"{proposal.rounds}{alone}"
         yield "training", _join(_list_training(proposal))
-        usual = describe_params(ChainParams())
-        other = {
-            name: value for name, value in describe_params(proposal.genesis.params).items() if value != usual.get(name)
-        }
-        yield "rules", "FLoBC's own" + (f", with {_join(other)}" if other else "")
+
+        defaults = describe_params(ChainParams())
+        params = describe_params(proposal.genesis.params)
+        changed = {name: value for name, value in params.items() if value != defaults.get(name)}
+        yield "rules", f"FLoBC's own, with {_join(changed)}" if changed else "FLoBC's own"
 
 
 def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
@@ -174,12 +184,13 @@ def show_check(view: StudyView) -> Iterator[tuple[str, str]]:
     check = view.check
     if view.is_checking:
         yield "check", "the site is trying the study on its data"
-    elif check is None:
-        yield from [("check", "follows the approval, before the site consents")] if view.waits_for else ()
-    else:
+    elif check is not None:
         verdict = "has findings" if check.findings else "passed"
         yield "check", "failed" if check.error else f"{verdict}, with {show_count(check.patients, 'patient')}"
-        yield from ((f"{item.level} ({item.topic})", item.sentence) for item in check.findings)
+        for finding in check.findings:
+            yield f"{finding.level} ({finding.topic})", finding.sentence
+    elif view.waits_for:
+        yield "check", "follows the approval, before the site consents"
 
 
 def show_figures(figures: SiteFigures) -> Iterator[tuple[str, str]]:
@@ -189,63 +200,57 @@ def show_figures(figures: SiteFigures) -> Iterator[tuple[str, str]]:
         return "hidden" if count is None else str(count)
 
     flow = figures.flow
-    yield (
-        "patients",
-        f"{show(flow.patients)}; not eligible {show(flow.ineligible)}, no outcome {show(flow.without_outcome)}",
-    )
+    excluded = f"not eligible {show(flow.ineligible)}, no outcome {show(flow.without_outcome)}"
+    yield "patients", f"{show(flow.patients)}; {excluded}"
+
     for column in filter(None, (figures.outcome, *figures.columns)):
         moments = [f"mean {column.moments.mean:g}", f"SD {column.moments.deviation:g}"] if column.moments else []
-        yield (
-            column.name,
-            ", ".join((*moments, *(f"{cell.name or cell.role} {show(cell.count)}" for cell in column.cells))),
-        )
+        counts = [f"{cell.name or cell.role} {show(cell.count)}" for cell in column.cells]
+        yield column.name, ", ".join(moments + counts)
 
 
 def show_weights(study: ProposedStudy) -> Iterator[tuple[str, str]]:
     """Yield what decides each site's weight, as names and values."""
     proposal = study.proposal
-    weight_by = proposal.genesis.params.weights.weight_by
     if not proposal.rounds:
         return
+
+    weight_by = proposal.genesis.params.weights.weight_by
     if weight_by == "examples":
         yield from _show_sizes(study)
     elif weight_by == "claims":
         yield "sizes", "not used; each site's own claim counts in full, so one false claim can control the model"
     else:
         yield "sizes", "not used; all sites weigh the same"
+
     if proposal.known_to_differ:
-        yield (
-            "known to differ",
-            (
-                f"{', '.join(proposal.known_to_differ)}; such a site keeps its weight however low its scores are, so "
-                "scores do not protect the model from its mistakes or attacks"
-            ),
+        meaning = (
+            "such a site keeps its weight however low its scores are, so scores do not protect the model from its "
+            "mistakes or attacks"
         )
+        yield "known to differ", f"{', '.join(proposal.known_to_differ)}; {meaning}"
 
 
 def _show_sizes(study: ProposedStudy) -> Iterator[tuple[str, str]]:
     proposal = study.proposal
     sizes = {name: proposal.sizes.get(name, 0) for name in proposal.trainers}
-    approved = study.approved_sizes
     if proposal.sizes:
         meaning = "; these are the shares of the weight if all take part at equal trust" if all(sizes.values()) else ""
         yield "agreed sizes", show_shares(sizes) + meaning
-    if changed := {name: approved.get(name, "none") for name in sizes if sizes[name] != approved.get(name, 0)}:
+
+    approved = study.approved_sizes
+    changed = {name: approved.get(name, "none") for name in sizes if sizes[name] != approved.get(name, 0)}
+    if changed:
         yield "caution", f"the proposer has changed sizes; the members approved {_join(changed)}"
-    if claiming := [name for name in sizes if not sizes[name]]:
+
+    claiming = [name for name in sizes if not sizes[name]]
+    if claiming:
         limit = "the median, and as the smallest agreed size" if proposal.sizes else "the median"
-        yield (
-            "no agreed size",
-            (f"{', '.join(claiming)}; a claim counts at most as {limit}, so a large site weighs too little"),
-        )
+        meaning = f"a claim counts at most as {limit}, so a large site weighs too little"
+        yield "no agreed size", f"{', '.join(claiming)}; {meaning}"
     if set(claiming) - approved.keys():
-        yield (
-            "to approve sizes",
-            (
-                f"a site runs flobc site card DIR --size {proposal.dataset}=N, and the members approve the card "
-                "(`flobc docs sites sizes`)"
-            ),
-        )
+        command = f"flobc site card DIR --size {proposal.dataset}=N"
+        yield "to approve sizes", f"a site runs {command}, and the members approve the card (`flobc docs sites sizes`)"
 
 
 def show_progress(review: Review) -> Iterator[tuple[str, str]]:
@@ -256,10 +261,14 @@ def show_progress(review: Review) -> Iterator[tuple[str, str]]:
         yield "chain", view.chain.hex()
     if progress is not None and progress.explorer and not view.files:
         yield "explorer", f"http://{progress.explorer}, on the site's machine"
-    for problem in () if progress is None else (*filter(None, [progress.failure]), *progress.problems):
-        if problem not in list_site_warnings(view.site_table):  # these follow the table
-            yield "problem", problem
-    yield from (("problem", sentence) for sentence in view.ignored)
+
+    if progress is not None:
+        for problem in progress.list_problems():
+            if problem not in list_site_warnings(view.site_table):  # these follow the table
+                yield "problem", problem
+    for sentence in view.ignored:
+        yield "problem", sentence
+
     if view.reported:
         yield "results", f"from {', '.join(view.reported)}; get them with: flobc study export {view.name} --out DIR"
 
@@ -273,6 +282,7 @@ def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
     before = None if review.before is None else review.before.proposal
     old = {} if before is None else list_sources(before)
     sources = list_sources(proposal)
+
     if before is not None:
         yield f"Compared with {before.name}, which a steward has approved here:"
         yield from _show_changed_settings(before, proposal)
@@ -280,14 +290,22 @@ def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
     for name, source in sources.items():
         if source == old.get(name) and not is_whole:
             yield f"  {name} is unchanged"
+
     for name, source in sources.items():
-        # Not splitlines(), which also breaks at characters at which Python does not.
-        lines = source.removesuffix("\n").split("\n")
         if is_whole or (name not in old and name != SCHEMA):
-            yield from ("", f"{name}:", *(f"{number:>5}  {_show_line(line)}" for number, line in enumerate(lines, 1)))
+            yield from ("", f"{name}:")
+            for number, line in enumerate(_split_lines(source), 1):
+                yield f"{number:>5}  {_show_line(line)}"
         elif name in old and source != old[name]:
-            differences = difflib.unified_diff(old[name].removesuffix("\n").split("\n"), lines, lineterm="", n=3)
-            yield from ("", f"{name} has changed:", *(f"  {_show_line(line)}" for line in list(differences)[2:]))
+            yield from ("", f"{name} has changed:")
+            differences = difflib.unified_diff(_split_lines(old[name]), _split_lines(source), lineterm="", n=3)
+            for line in list(differences)[2:]:  # without the header lines, which would name the two files
+                yield f"  {_show_line(line)}"
+
+
+def _split_lines(source: str) -> list[str]:
+    # Not splitlines(), which also breaks at characters at which Python does not.
+    return source.removesuffix("\n").split("\n")
 
 
 def _show_line(line: str) -> str:
@@ -305,7 +323,7 @@ def _list_training(proposal: Proposal) -> dict[str, str]:
 
 
 def _list_settings(proposal: Proposal) -> dict[str, object]:
-    return {
+    settings: dict[str, object] = {
         "task": proposal.genesis.task,
         "dataset": proposal.dataset,
         "sites": ", ".join(proposal.sites),
@@ -314,8 +332,11 @@ def _list_settings(proposal: Proposal) -> dict[str, object]:
         "sizes": _join(proposal.sizes) or "none",
         "known_to_differ": ", ".join(proposal.known_to_differ) or "none",
         "held_out": ", ".join(proposal.held_out) or "none",
-        **(_list_training(proposal) | describe_params(proposal.genesis.params) if proposal.rounds else {}),
     }
+    if proposal.rounds:
+        settings.update(_list_training(proposal))
+        settings.update(describe_params(proposal.genesis.params))
+    return settings
 
 
 def _show_changed_settings(before: Proposal, after: Proposal) -> Iterator[str]:
@@ -333,6 +354,7 @@ def _join(values: Mapping[str, object]) -> str:
 def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
     genesis = proposal.genesis
     yield "task", genesis.task
+
     if proposal.schema:
         try:
             encoding = read_encoding(json.loads(proposal.schema), "The schema")
@@ -347,18 +369,20 @@ def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
     elif genesis.task.startswith(f"{PREFIX}:"):
         yield "outcome", parse_data_name(genesis.task.removeprefix(f"{PREFIX}:")).label or "the label or class"
         yield "reads", "the whole data set"
+
     if (options := find_options(proposal)) and options.where:
         yield "eligible", " and ".join(options.where)
     if proposal.kind != "description":
         yield "model", f"{genesis.model.size:,} numbers"
+
     if not proposal.files:
         yield "code", "none; only FLoBC's own code runs"
         return
     yield "code", f"{', '.join(proposal.files)}, with the digest {genesis.code.hex()}"
-    yield (
-        "requirements",
-        f"{', '.join(proposal.requirements)}; the site installs nothing" if proposal.requirements else "none",
-    )
+    if proposal.requirements:
+        yield "requirements", f"{', '.join(proposal.requirements)}; the site installs nothing"
+    else:
+        yield "requirements", "none"
 
 
 def _show_privacy(review: Review) -> str:
@@ -366,10 +390,12 @@ def _show_privacy(review: Review) -> str:
     epsilon = compute_trainer_budget(review.study)
     if epsilon is None:
         return "no differential privacy, so updates, models and losses can reveal single patients"
+
     asked = f"epsilon {epsilon:.3g} at delta {privacy.delta / PICO:g}"
     dataset = review.dataset
     if dataset is None or dataset.spent is None:
         return asked
+
     after = "" if review.view.epsilon_after is None else f", and {review.view.epsilon_after:.3g} with this study"
     budget = "it has no budget" if dataset.budget is None else f"its budget is {dataset.budget:g}"
     return f"{asked}; the data set is at {dataset.spent:.3g}{after}; {budget} (at delta {dataset.delta:g})"
@@ -379,12 +405,10 @@ def _list_validators(review: Review) -> list[str]:
     """Return the sites that validate, or before the start those that may."""
     if review.view.chain is not None:
         return list(review.view.validators)
-    possible = {name for name, answer in review.view.sites.items() if answer.state in ("waiting", "consented")}
-    return [
-        card.name
-        for card in review.study.version.cards
-        if card.address and card.name in possible & {*review.view.trainers}
-    ]
+
+    undeclined = {name for name, answer in review.view.sites.items() if answer.state in ("waiting", "consented")}
+    candidates = undeclined.intersection(review.view.trainers)
+    return [card.name for card in review.study.version.cards if card.address and card.name in candidates]
 
 
 def _name_everyone(review: Review) -> str:
@@ -398,6 +422,7 @@ def _show_report(review: Review) -> str:
     has_reported = review.overview.name in review.view.reported
     if dataset is not None and dataset.budget is not None and not (has_reported and dataset.spent is None):
         return "has no statistics, because the data set has a privacy budget"
+
     results = "" if review.view.kind == "description" else ", and how well the model does here"
     hidden = f" It hides fewer than {dataset.min_patients} patients, and has no noise." if dataset else ""
     return f"counts of patients and table 1{results}, for {_name_everyone(review)}.{hidden}"
@@ -409,17 +434,22 @@ def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
     validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
     proposal = review.study.proposal
     params = proposal.genesis.params
-    if get_protection(params) is MASKED:
+    protection = get_protection(params)
+
+    if protection is MASKED:
         count = len(_list_validators(review))
         possible = [count] if review.view.chain else range(proposal.min_validators, len(proposal.trainers) + 1)
         yield "updates go to", f"{everyone}, but masked: {describe_collusion(params, possible)}"
         yield "shares of masks go to", validators
+    elif protection is ENCRYPTED:
+        yield "updates go to", validators
     else:
-        is_encrypted = get_protection(params) is ENCRYPTED
-        yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
+        yield "updates go to", f"{everyone}, because they are not encrypted"
+
     published = "scores" if has_scores(proposal.genesis) else "metrics"
     yield f"{published} go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
-    if get_protection(params) is ENCRYPTED:
+
+    if protection is ENCRYPTED:
         yield "models go to", f"the sites that take part; a later study with --start-from shows one to {everyone}"
     else:
         yield "models go to", f"{everyone}, who can add up each round's updates"
@@ -431,6 +461,7 @@ def _list_cautions(review: Review) -> Iterator[str]:
         yield "the sums before and after a change of the data can reveal how this site's update has changed"
     if review.view.stage != "proposed":
         return
+
     if proposal.files:
         yield (
             "even in a sandbox, the code can send the data set to Kafka, other sites and the policy's hosts, and can "
@@ -439,6 +470,7 @@ def _list_cautions(review: Review) -> Iterator[str]:
     if review.study.pretrained:
         yield f"the site downloads {review.study.pretrained} from the hub, where its author can change it"
         yield "the download fails unless site.yaml lists the hub under hosts, or shares a cache (flobc docs sites)"
+
     if review.study.options and review.study.options.where:
         yield "two studies whose criteria differ by few patients reveal these patients; compare it with earlier ones"
     if proposal.kind != "description" and review.overview.name not in proposal.trainers:
@@ -448,6 +480,7 @@ def _list_cautions(review: Review) -> Iterator[str]:
         )
     if proposal.start is not None and not proposal.start.study:
         yield "the proposer has chosen the first model's weights, with which it can ask about single patients"
+
     if proposal.rounds:
         yield from _list_training_cautions(review)
 
@@ -464,22 +497,27 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
         )
     if not has_scores(proposal.genesis):
         yield "no update is scored, so a site with a mistake keeps its weight, and one site can stop all progress"
+
     for variation in list_variations(proposal):
         yield f"two sums of this study can reveal a site's update, because {variation}"
     if proposal.keep_updates:
         size_bytes = count_update_bytes(proposal)
         kept = "masked updates" if get_protection(proposal.genesis.params) is MASKED else "updates"
         yield f"each validator keeps all {kept} ({show_size(size_bytes)}), and can give them to an auditor"
+
     if proposal.min_sites < FEWEST_HIDING:
         yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
+    has_all_sizes = len(proposal.sizes) == len(proposal.trainers) > 1
     for name, size in proposal.sizes.items():
-        if len(proposal.sizes) == len(proposal.trainers) > 1 and 2 * size > sum(proposal.sizes.values()):
+        if has_all_sizes and 2 * size > sum(proposal.sizes.values()):
             yield f"{name} has most of the weight, so it can control the model, and the models resemble its updates"
+
     if proposal.min_validators == 1:
         yield "a single validator may be left to decide alone"
     count = len(_list_validators(review))
     if count and not get_fault_tolerance(count):
         yield "with fewer than 4 validators, the study stops if one of them fails"
+
     if proposal.genesis.task.startswith(f"{SCRIPT}:"):
         yield "only the script reads the data, so each example that it states counts as a patient"
     training = decode_train_settings(proposal.genesis.training)
@@ -490,10 +528,20 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
 
 
 def read_review(client: SiteClient, overview: Overview, view: StudyView) -> Review:
-    """Return a study with the approved one that it resembles. **Raises** FlobcError."""
+    """Return a study with the approved one that it resembles.
+
+    Args:
+        client: Reads the site's public files.
+        overview: What the site last reported.
+        view: One of the overview's studies.
+
+    Raises:
+        FlobcError: If the site's copy of a proposal cannot be read.
+    """
     proposed = read_study(client, overview, view)
     earlier = overview.studies[: overview.studies.index(view)]
     approved = [read_study(client, overview, other) for other in earlier if other.is_reviewed]
+
     # A difference helps only if it is from the same task, and an approval holds only for its data set.
     alike = [other for other in approved if other.proposal.dataset == view.dataset and _is_alike(other, proposed)]
     return Review(overview, view, proposed, alike[-1] if alike else None)

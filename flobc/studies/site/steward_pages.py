@@ -76,7 +76,11 @@ class _Subject:
 
 
 def find_result(files: Mapping[str, bytes], path: str) -> bytes:
-    """Return a table of rendered results, or their page for an empty path. **Raises** NotFoundError."""
+    """Return a table of rendered results, or their page for an empty path.
+
+    Raises:
+        NotFoundError: If the results have no such file.
+    """
     if (content := files.get(path or PAGE)) is None:
         raise NotFoundError("These results have no such file.")
     return content
@@ -91,12 +95,18 @@ class StewardPages:
         self._get_results = lru_cache(_KEPT_RESULTS)(self._render_results)
 
     def resolve(self, path: str) -> Page | bytes:
-        """Return the content at a path. **Raises** NotFoundError, or another FlobcError if the site cannot be read."""
+        """Return the content at a path.
+
+        Raises:
+            NotFoundError: If there is no such page.
+            FlobcError: If the site cannot be read.
+        """
         overview = read_overview(self._client)
         subjects = _list_subjects(overview)
         singles = (_Subject(view.name, (view,)) for view in overview.studies)
         known = {subject.digest: subject for subject in (*singles, *subjects)}
         values = {"overview": overview, "is_running": overview.is_running(int(time.time())), "options": self._options}
+
         match path.split("/", 2):
             case [""]:
                 return Page("steward_overview.html", {**values, "subjects": subjects})
@@ -119,14 +129,16 @@ class StewardPages:
             }
 
     def _read_results(self, subject: _Subject) -> dict[str, bytes]:
-        sources = tuple(
-            (proof, f"{RESULTS}/{view.name}/{CHAIN}" if CHAIN in view.files else None)
-            for view in sorted(subject.views, key=lambda view: view.name)
-            if (proof := read_outcome_proof(self._client, view)) is not None
-        )
+        sources = []
+        for view in sorted(subject.views, key=lambda view: view.name):
+            proof = read_outcome_proof(self._client, view)
+            if proof is not None:
+                chain = f"{RESULTS}/{view.name}/{CHAIN}" if CHAIN in view.files else None
+                sources.append((proof, chain))
+
         if not (sources and subject.has_results):
             raise NotFoundError(f"No site has reported results of {subject.name}.")
-        return self._get_results(sources, is_series=subject.name != subject.views[0].name)
+        return self._get_results(tuple(sources), is_series=subject.name != subject.views[0].name)
 
     def _render_results(
         self, sources: tuple[tuple[OutcomeProof, str | None], ...], *, is_series: bool
@@ -137,7 +149,9 @@ class StewardPages:
                 if chain is not None:
                     self._client.copy(chain, Path(folder, CHAIN))
                 deliveries.append(read_delivery(read_outcome(proof), Path(folder, CHAIN) if chain else None))
-        return render_results(build_series_results(deliveries) if is_series else build_results(deliveries[0]))
+
+        results = build_series_results(deliveries) if is_series else build_results(deliveries[0])
+        return render_results(results)
 
 
 def _list_subjects(overview: Overview) -> list[_Subject]:

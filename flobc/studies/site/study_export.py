@@ -57,10 +57,16 @@ _RULE = "STUDY-21"
 
 @dataclass(frozen=True)
 class ExportReport:
-    """What a valid folder proves: one study, or those of a series. ``unchecked`` has sentences about the page.
+    """What a valid folder proves.
 
-    ``release`` is the one that the folder names as its writer. With ``incomplete``, nothing proves the files of a
-    model, and a caller that vouches for them must raise it. ``headers`` has the header digests of one study's chain.
+    Attributes:
+        deliveries: The one study, or the studies of a series.
+        results: The content of the page, as it follows from the signed reports.
+        unchecked: Sentences about why the page was not compared with ``results``.
+        release: The release that the folder names as its writer.
+        incomplete: Set if nothing proves a model's files. A caller that vouches for them must raise it.
+        headers: The header digests of one study's chain.
+        files: Which files are proven, and which are missing.
     """
 
     deliveries: tuple[Delivery, ...]
@@ -75,27 +81,32 @@ class ExportReport:
 def write_study_export(proof: OutcomeProof, folder: Path) -> Delivery:
     """Add the records and the page to a folder, which has the study's model and chain if the site has them.
 
-    **Raises** FlobcError, OSError.
+    Raises:
+        FlobcError: If the records or the chain are invalid.
+        OSError: If the folder cannot be written.
     """
     outcome = read_outcome(proof)
+
     (folder / REPORTS).mkdir(parents=True)
     (folder / STUDY).write_bytes(encode_document(proof.study))
     write_records(outcome.study, proof.records, folder)
     if (folder / MODEL / MANIFEST).exists():
-        add_statuses(outcome.study, [each for each in proof.records if each.kind == Status.__name__], folder / MODEL)
+        statuses = [record for record in proof.records if record.kind == Status.__name__]
+        add_statuses(outcome.study, statuses, folder / MODEL)
+
     delivery = read_delivery(outcome, folder / CHAIN if (folder / CHAIN).exists() else None)
     write_results(build_results(delivery), folder)
     return delivery
 
 
 def write_results(results: Results, folder: Path) -> None:
-    """Write the page and its tables, and the manifest that says which format they have. **Raises** OSError."""
+    """Write the page and its tables, and the manifest that says which format they have."""
     write_page(results, folder)
     (folder / RESULTS_MANIFEST).write_text(json.dumps(describe_format(_FORMAT), indent=2) + "\n")
 
 
 def _read_manifest(folder: Path) -> tuple[int, str | None]:
-    """Return the version of a folder's format, and its release. **Raises** DataError, OSError."""
+    """Return the version of a folder's format, and its release."""
     path = folder / RESULTS_MANIFEST
     try:
         data = json.loads(path.read_bytes()) if path.exists() else None
@@ -107,7 +118,9 @@ def _read_manifest(folder: Path) -> tuple[int, str | None]:
 def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportReport:
     """Verify the folder of a study or a series. Without an id, its own federation is trusted.
 
-    **Raises** VerificationError that names what is wrong, and VersionError if this release cannot read the folder.
+    Raises:
+        VerificationError: If anything in the folder is invalid. The message names it.
+        VersionError: If this release cannot read the folder.
     """
     try:
         require_regular_files(folder)
@@ -119,7 +132,12 @@ def verify_export(folder: Path, federation_id: bytes | None = None) -> ExportRep
     except VersionError:
         raise
     except (UsageError, OSError) as error:
-        raise ExportError(f"{str(error).partition(';')[0].removesuffix('.')}.") from error
+        raise ExportError(f"{_drop_remedy(error)}.") from error
+
+
+def _drop_remedy(error: Exception) -> str:
+    """Return an error's message without the advice after its semicolon, and without a full stop."""
+    return str(error).partition(";")[0].removesuffix(".")
 
 
 class ExportError(VerificationError):
@@ -131,7 +149,12 @@ class ExportError(VerificationError):
 
 
 def read_export_annotations(folder: Path, reader: ChainReader) -> Annotations:
-    """Return what a study's folder says about its chain, with the signed withdrawals. **Raises** DataError."""
+    """Return what a study's folder says about its chain, with the signed withdrawals.
+
+    Raises:
+        DataError: If the folder is invalid, or the chain belongs to another study.
+        VersionError: If this release cannot read the folder.
+    """
     try:
         outcome = _read_outcome(folder, None)
         require(outcome.study.genesis == reader.genesis, "its chain belongs to another study")
@@ -139,8 +162,9 @@ def read_export_annotations(folder: Path, reader: ChainReader) -> Annotations:
     except VersionError:
         raise
     except (UsageError, OSError) as error:
-        problem = str(error).partition(";")[0].removesuffix(".")
+        problem = _drop_remedy(error)
         raise DataError(f"{folder} is not a valid study folder ({problem}); export the study again.") from error
+
     departures = {
         name: describe_end(status)
         for name, status in outcome.statuses.items()
@@ -167,7 +191,7 @@ def _find_oldest_format(outcomes: Iterable[Outcome]) -> int:
 def _check_page(results: Results, folder: Path, oldest: int) -> tuple[list[str], list[str]]:
     """Compare a page of this release's format with the reports. ``oldest`` is the oldest signed format.
 
-    Return the proven files, and sentences about what was not checked. **Raises** DataError.
+    Return the proven files, and sentences about what was not checked. Raise DataError if the page differs.
     """
     page_format = max(_read_manifest(folder)[0], oldest)
     if page_format < PAGE_FORMAT:
@@ -177,9 +201,12 @@ def _check_page(results: Results, folder: Path, oldest: int) -> tuple[list[str],
         ]
     if unchecked := check_results(results, folder):
         return [], unchecked
+
+    proven = list(FILES)
     manifest = (folder / RESULTS_MANIFEST).read_bytes()
-    is_plain = is_as_written(manifest, json.dumps(describe_format(_FORMAT)).encode())
-    return [*FILES, RESULTS_MANIFEST] if is_plain else [*FILES], []
+    if is_as_written(manifest, json.dumps(describe_format(_FORMAT)).encode()):
+        proven.append(RESULTS_MANIFEST)
+    return proven, []
 
 
 def _verify_study(folder: Path, outcome: Outcome, oldest: int) -> ExportReport:
@@ -188,6 +215,7 @@ def _verify_study(folder: Path, outcome: Outcome, oldest: int) -> ExportReport:
     result = verify_result(study, folder) if (folder / CHAIN).exists() or (folder / MODEL).exists() else None
     delivery = read_delivery(outcome, folder / CHAIN if result else None)
     results = build_results(delivery)
+
     proven, unchecked = _check_page(results, folder, oldest)
     proven += list_proven((folder / STUDY).read_bytes())
     # ``_read_outcome`` has checked each file with such a name.
@@ -196,35 +224,42 @@ def _verify_study(folder: Path, outcome: Outcome, oldest: int) -> ExportReport:
     if result is None and study.proposed.proposal.rounds:
         missing |= dict.fromkeys((CHAIN, MODEL), MISSING)
     files = build_inventory(_list_files_outside(folder, CHAIN, MODEL), proven, missing)
+
+    report = ExportReport((delivery,), results, tuple(unchecked), release, incomplete=None, headers=(), files=files)
     if result is None:
-        return ExportReport((delivery,), results, tuple(unchecked), release, None, (), files)
+        return report
+
     for name, status in result.statuses.items():
         require(outcome.statuses.get(name) == status, f"{get_record_path(Status, name)} is not the one in {MODEL}")
-    files = files.join(result.files)
-    return ExportReport((delivery,), results, tuple(unchecked), release, result.incomplete, result.headers, files)
+    return replace(report, incomplete=result.incomplete, headers=result.headers, files=files.join(result.files))
 
 
 def _verify_series(folder: Path, federation_id: bytes | None) -> ExportReport:
     require(not any((folder / name).exists() for name in (MODEL, CHAIN, REPORTS)), f"it has no {STUDY}")
+
     outcomes = {path: _read_outcome(path, federation_id) for path in sorted((folder / FOLDS).glob("[!.]*"))}
     oldest = _find_oldest_format(outcomes.values())
     folds = {f"{FOLDS}/{path.name}": _verify_study(path, outcome, oldest) for path, outcome in outcomes.items()}
     deliveries = tuple(fold.deliveries[0] for fold in folds.values())
+
     results = build_series_results(deliveries)
     proven, unchecked = _check_page(results, folder, oldest)
+
     proposal = deliveries[0].outcome.study.proposed.proposal
     expected = {f"{FOLDS}/{name_fold(proposal.series, site)}" for site in proposal.sites}
-    files = build_inventory(
-        _list_files_outside(folder, *folds), proven, dict.fromkeys(expected - folds.keys(), MISSING)
-    )
+    missing = dict.fromkeys(expected - folds.keys(), MISSING)
+    files = build_inventory(_list_files_outside(folder, *folds), proven, missing)
     for path, fold in folds.items():
         name = fold.deliveries[0].outcome.study.proposed.proposal.name
         require(path == f"{FOLDS}/{name}", f"{path!r} holds the study {name}")
         files = files.join(fold.files, path)
         unchecked += fold.unchecked
+
     incomplete = next((fold.incomplete for fold in folds.values() if fold.incomplete), None)
     _, release = _read_manifest(folder)
-    return ExportReport(deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete, (), files)
+    return ExportReport(
+        deliveries, results, tuple(dict.fromkeys(unchecked)), release, incomplete, headers=(), files=files
+    )
 
 
 def _list_files_outside(folder: Path, *parts: str) -> list[str]:

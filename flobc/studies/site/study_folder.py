@@ -108,6 +108,10 @@ class Progress(BaseModel):
     is_stalled: bool = False
     has_invalid_chain: bool = False
 
+    def list_problems(self) -> list[str]:
+        """Return the failure, if there is one, and then the other problems."""
+        return [self.failure, *self.problems] if self.failure else list(self.problems)
+
 
 def get_node(work: Path, name: str) -> DetachedProcess:
     """Return one of ``NODES``."""
@@ -115,7 +119,7 @@ def get_node(work: Path, name: str) -> DetachedProcess:
 
 
 class StudyFolder:
-    """The site's side of a study's folder. Methods **raise** OSError."""
+    """The site's side of a study's folder. Methods raise OSError if the disk fails."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -138,14 +142,22 @@ class StudyFolder:
         environment: Mapping[str, str],
         data: str,
     ) -> None:
-        """Begin the input of a stopped study again. It gets keys of its own, and never the site's signing key.
+        """Replace the input of a stopped study. ``write_job_input`` then adds the task.
 
-        ``data`` is the digest of its data set. ``write_job_input`` adds the task.
+        Args:
+            study: The study, with its genesis and its sites.
+            federation: The members, for the proof that nodes get of the study.
+            keys: The site's keys. The nodes get keys derived from them, and never the site's signing key.
+            kafka: How the site reaches Kafka. The nodes get copies of its files.
+            environment: The policy's variables for all nodes.
+            data: The digest of the data set to which the site has consented.
         """
         proposed = study.proposed
         own = proposed.version.get_card(keys.identity.public_key)
         cards = [card for card in proposed.version.cards if card.name in study.consents]
-        settings, kafka_files = _split_access(kafka)
+        kafka_variables, kafka_files = _split_access(kafka)
+        plan = _build_plan(study, own.name, {**environment, **kafka_variables}, data)
+
         files = {
             "genesis": encode(study.genesis),
             "study": encode_document(build_proof(federation, study)),
@@ -155,11 +167,12 @@ class StudyFolder:
             **kafka_files,
         }
         contents = {
-            PLAN: _build_plan(study, own.name, {**environment, **settings}, data).model_dump_json(indent=2).encode(),
+            PLAN: plan.model_dump_json(indent=2).encode(),
             "trainer.key": encode_key(derive_node_seed(keys.identity, proposed.id, "trainer")).encode(),
             "validator.key": encode_key(derive_node_seed(keys.identity, proposed.id, "validator")).encode(),
             **{f"files/{name}": content for name, content in files.items()},
         }
+
         shutil.rmtree(self.input, ignore_errors=True)
         for name, content in contents.items():
             (self.input / name).parent.mkdir(parents=True, exist_ok=True)
@@ -168,12 +181,14 @@ class StudyFolder:
             (self.work / PROGRESS).unlink()
 
     def renew_kafka_files(self, kafka: KafkaAccess) -> None:
-        """Give a running study the site's present token and certificates for Kafka. **Raises** OSError."""
-        for name, content in _split_access(kafka)[1].items():
+        """Give a running study the site's present token and certificates for Kafka."""
+        _, kafka_files = _split_access(kafka)
+        for name, content in kafka_files.items():
             path = self.input / "files" / name
             if path.exists() and path.read_bytes() != content:
                 # Outside ``files``, where the supervisor takes each name for a setting.
-                (renewed := self.input / name).write_bytes(content)
+                renewed = self.input / name
+                renewed.write_bytes(content)
                 renewed.replace(path)
 
     def read_plan(self) -> Plan:
@@ -209,10 +224,15 @@ class StudyFolder:
             return SiteMeasurement(failure="The file with the site's statistics is missing, damaged or too large.")
 
     def take_result(self, study: StartedStudy, out: Path) -> bytes:
-        """Copy the model and the chain to ``out``, and return the model's digest. **Raises** like ``verify_result``."""
+        """Copy the model and the chain to ``out``, and return the model's digest.
+
+        Raises:
+            FlobcError: If the supervisor's archive is damaged, or ``verify_result`` refuses its content.
+        """
         try:
             if out.exists():
                 return verify_result(study, out).model
+
             with (
                 new_directory(out) as folder,
                 open_regular(self.work / RESULT) as file,
@@ -233,6 +253,7 @@ class StudyFolder:
         taken = self.root / KEPT_UPDATES  # here, the study's code cannot replace it with a link after the check
         with suppress(FileNotFoundError):
             (self.work / KEPT_UPDATES).rename(taken)
+
         if taken.is_file() and not taken.is_symlink():
             out.parent.mkdir(0o700, exist_ok=True)
             taken.rename(out)
@@ -246,6 +267,7 @@ class StudyFolder:
         for path in self.work.glob("*.log"):
             with suppress(DataError, OSError), open_regular(path) as source, (logs / path.name).open("wb") as copy:
                 shutil.copyfileobj(source, copy)
+
         # In one step, because a half-deleted folder would look like that of a trainer that has published nothing.
         removed = self.root.with_name(f".{self.root.name}")
         self.root.rename(removed)
@@ -261,6 +283,7 @@ def _build_plan(study: StartedStudy, name: str, environment: dict[str, str], dat
         listen = f"{'127.0.0.1' if is_local else '[::]'}:{port}"
         # First, because it is the nearest. A firewall may not route the public address back into the site.
         addresses = {name: f"127.0.0.1:{port}"} | {other: addresses[other] for other in addresses if other != name}
+
     proposal = study.proposed.proposal
     return Plan(
         dataset=proposal.dataset,

@@ -27,9 +27,8 @@ from flobc.studies.rules.recomputing import describe_recomputed
 from flobc.studies.rules.reports import IgnoredReport, Outcome, find_reported_model
 from flobc.study_proof.chain_study import build_annotations
 from flobc.study_proof.documents import require
-from flobc.study_proof.record_files import (
-    describe_end,
-)
+from flobc.study_proof.proposals import ProposedStudy
+from flobc.study_proof.record_files import describe_end
 from flobc.study_proof.records import Gap, Proposal
 
 _GAPS: dict[Gap, str] = {
@@ -62,13 +61,18 @@ class Delivery:
 
 
 def read_delivery(outcome: Outcome, chain: Path | None) -> Delivery:
-    """Return what a study has delivered. ``chain`` is its verified export, if there is one. **Raises** FlobcError."""
+    """Return what a study has delivered. ``chain`` is its verified export, if there is one.
+
+    Raises:
+        FlobcError: If the export cannot be read.
+    """
     study = outcome.study
     proposal = study.proposed.proposal
     if chain is None:
         model = find_reported_model(outcome.reports) if proposal.rounds else proposal.start_digest
         settings = tuple(describe_settings(study.genesis)) if proposal.rounds else ()
         return Delivery(_ignore_others(outcome, model), model, settings, settings)
+
     with closing(ExportReader(chain)) as reader:
         height = choose_height(reader)
         model = reader.require_block(height).header.model if height else study.genesis.initial_model
@@ -103,30 +107,31 @@ def build_results(delivery: Delivery) -> Results:
 def build_series_results(folds: Sequence[Delivery]) -> Results:
     """Return each held-out site's results of the model that the others have trained.
 
-    **Raises** DataError unless the studies belong to one series.
+    Raises:
+        DataError: If the studies do not belong to one series, or two of them hold out the same site.
     """
     studies = [fold.outcome.study.proposed for fold in folds]
-    terms = {
-        (study.record.federation, study.proposer, each.series, each.sites, each.rounds, each.schema, each.genesis)
-        for study in studies
-        for each in [study.proposal]
-    }
+    terms = set(map(_get_series_terms, studies))
     require(len(terms) == 1 and studies[0].proposal.series, "the studies are not of one series")
     proposal = studies[0].proposal
     by_site = {study.proposal.held_out[0]: fold for study, fold in zip(studies, folds, strict=True)}
     require(len(by_site) == len(folds), "two studies of the series hold out the same site")
-    sites = (
-        _describe_site(by_site[name], name)
-        if name in by_site
-        else SiteResult(name, None, "these results lack the study without it", is_external=True)
-        for name in proposal.sites
-    )
+
+    sites = []
+    for name in proposal.sites:
+        if name in by_site:
+            sites.append(_describe_site(by_site[name], name))
+        else:
+            sites.append(SiteResult(name, None, "these results lack the study without it", is_external=True))
+
     design = (
         f"Each site was held out in turn. The others trained a model for {proposal.rounds} rounds, and chose the best "
         "round on their own validation patients. The held-out site then measured this model."
     )
     recomputed = ((f"recomputed without {name}", describe_recomputed(fold.outcome)) for name, fold in by_site.items())
     trained = (f"Without {name}: {', '.join(fold.outcome.study.trainers)}." for name, fold in by_site.items())
+    notes = (note for fold in folds for note in (*_list_notes(fold), *_list_departures(fold)))
+
     return Results(
         title=proposal.series,
         purpose=proposal.purpose,
@@ -138,13 +143,20 @@ def build_series_results(folds: Sequence[Delivery]) -> Results:
             *_merge_settings(by_site),
             f"These sites trained. {' '.join(trained)}",
         ),
-        notes=tuple(dict.fromkeys(note for fold in folds for note in (*_list_notes(fold), *_list_departures(fold)))),
+        notes=tuple(dict.fromkeys(notes)),
         provenance=(
             _name_federation(folds[0]),
             *((f"study {each.proposal.name}", each.id.hex()) for each in studies),
             *recomputed,
         ),
     )
+
+
+def _get_series_terms(study: ProposedStudy) -> tuple[object, ...]:
+    """Return all that the studies of one series have in common."""
+    proposal = study.proposal
+    design = (proposal.series, proposal.sites, proposal.rounds, proposal.schema, proposal.genesis)
+    return study.record.federation, study.proposer, design
 
 
 def describe_absence(outcome: Outcome, name: str) -> str:
@@ -166,15 +178,20 @@ def _describe_site(delivery: Delivery, name: str) -> SiteResult:
     if report is None:
         is_external = name not in proposed.proposal.trainers
         return SiteResult(name, None, describe_absence(outcome, name), is_external=is_external, remarks=remarks)
-    if (status := outcome.statuses.get(name)) and status.state != "finished":
-        remarks = (*remarks, describe_end(status))
+
+    status = outcome.statuses.get(name)
+    if status is not None and status.state != "finished":
+        remarks += (describe_end(status),)
+    if report.has_changed_data:
+        remarks += ("its data was changed during the study",)
+
     return SiteResult(
         name=name,
         figures=parse_figures(report.figures) if report.figures else None,
         gap=_GAPS[report.gap],
         is_external=report.is_external,
         may_have_trained=report.may_have_trained,
-        remarks=(*remarks, *(["its data was changed during the study"] if report.has_changed_data else [])),
+        remarks=remarks,
         signer=next(card.key.hex() for card in proposed.version.cards if card.name == name),
     )
 
@@ -187,6 +204,7 @@ def _describe_proposal(proposal: Proposal) -> Iterator[str]:
         yield from describe_task(proposal.genesis, None, has_model=has_model)
         yield "The proposal's schema cannot be read."
         return
+
     yield from describe_task(proposal.genesis, schema, has_model=has_model)
     if not has_model:
         return
@@ -213,10 +231,12 @@ def _describe_design(delivery: Delivery) -> Iterator[str]:
 def _list_notes(delivery: Delivery) -> Iterator[str]:
     outcome = delivery.outcome
     proposal = outcome.study.proposed.proposal
+
     if outcome.stop is not None:
         yield f"{outcome.study.proposed.proposer} stopped the study {proposal.name}: {outcome.stop.reason}"
         if outcome.reports and any(status.state == "withdrawn" for status in outcome.statuses.values()):
             yield "It may have seen the first results before it stopped the other sites, so these may be selected."
+
     if proposal.start is not None and not proposal.start.study:
         yield (
             "No study of this federation delivered the earlier model, so the sites cannot tell whether their patients "
@@ -225,6 +245,7 @@ def _list_notes(delivery: Delivery) -> Iterator[str]:
     if delivery.height == 0:
         first = "an untrained model" if proposal.start is None else "the earlier model unchanged"
         yield f"No round of {proposal.name} lowered the validators' loss, so the study delivers {first}."
+
     if proposal.rounds and not delivery.has_chain:
         yield (
             f"This page was made without the chain of {proposal.name}, so it does not say who missed a round. A site "
@@ -238,10 +259,9 @@ def _list_notes(delivery: Delivery) -> Iterator[str]:
 def _list_departures(delivery: Delivery) -> Iterator[str]:
     outcome = delivery.outcome
     for name in outcome.study.trainers:
-        clauses = (
-            *delivery.remarks.get(name, ()),
-            *([] if name in outcome.reports else [describe_absence(outcome, name)]),
-        )
+        clauses = list(delivery.remarks.get(name, ()))
+        if name not in outcome.reports:
+            clauses.append(describe_absence(outcome, name))
         if clauses:
             yield f"In {outcome.study.proposed.proposal.name}, {name}: {'; '.join(clauses)}."
 

@@ -35,7 +35,7 @@ _TOPICS: dict[str, Topic] = {"category": "codes", "number": "units"}
 
 
 class TableCheck:
-    """The table at ``path``, for a task with these ``options``. The constructor and all methods **raise** DataError."""
+    """The table at ``path``, for a task with these ``options``. Any method raises DataError if it does not fit."""
 
     def __init__(self, path: Path, schema: Path, options: TaskUri) -> None:
         self._path = path
@@ -50,6 +50,7 @@ class TableCheck:
         dividing = (options.group_by or schema.group_by, options.split_by or schema.split_by)
         outcome = (schema.label.name, schema.time.name if schema.time else "")
         needed = (*outcome, *schema.inputs, *dividing, *(parse_criterion(each)[0] for each in options.where))
+
         present = self._table.columns
         spare = [name for name in present if name not in needed]
         missing = [name for name in dict.fromkeys(needed) if name and name not in present]
@@ -63,7 +64,8 @@ class TableCheck:
 
     def hash_rows(self) -> str:
         """Return the digest of the places of the rows that are eligible and have an outcome."""
-        return sha256(" ".join(map(self._included.locate, range(len(self._included)))).encode()).hexdigest()
+        places = [self._included.locate(row) for row in range(len(self._included))]
+        return sha256(" ".join(places).encode()).hexdigest()
 
     def list_findings(self, min_patients: int) -> Iterator[Finding]:
         """Yield the signs of other codes and other units, and of data that is not read.
@@ -73,31 +75,44 @@ class TableCheck:
         schema = self._schema
         table = self._included
         persons = Persons(table, schema, min_patients)
-        label = schema.label
+
         for column in find_suspected_codes(table, schema, self._options.where):
             is_common = persons.count(mark_declared_missing(column, table).tolist())[True] >= min_patients
             sentence = describe_suspected_code(table, column)
             yield Finding(topic="codes", level="warning" if is_common else "note", sentence=sentence[:MAX_SENTENCE])
-        for column in (each for each in (label.column, *schema.columns) if _identifies_persons(each, persons)):
-            sentence = (
-                f"The study counts each value of {column.name!r}, which looks like a quantity or an identifier. This "
-                "would show the values of single patients, or who is in the study."
-            )
-            yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
-        yield from _compare_persons(persons, schema)
-        target = () if label.classes else (label.column,)
-        for column in (each for each in (*target, *schema.columns) if each.kind in _TOPICS):
-            alone = TableEncoding(Label(label.name, classes=("",)), (column,))  # no class is compared
-            if self._options.where and column.kind == "number" and self._fits_whole_table(alone):
-                continue
-            common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
-            for sentence in common or compare_with_schema(table, alone, "the study"):
-                text = sentence if common else f"Because of a few patients, {sentence}"
-                yield Finding(
-                    topic=_TOPICS[column.kind], level="warning" if common else "note", sentence=text[:MAX_SENTENCE]
+
+        for column in (schema.label.column, *schema.columns):
+            if _identifies_persons(column, persons):
+                sentence = (
+                    f"The study counts each value of {column.name!r}, which looks like a quantity or an identifier. "
+                    "This would show the values of single patients, or who is in the study."
                 )
+                yield Finding(topic="codes", level="warning", sentence=sentence[:MAX_SENTENCE])
+        yield from _compare_persons(persons, schema)
+
+        compared = schema.columns if schema.label.classes else (schema.label.column, *schema.columns)
+        for column in compared:
+            if column.kind in _TOPICS:
+                yield from self._compare_column(column, persons)
+
         for sentence in describe_left_out(self._path):
             yield Finding(topic="data", level="warning", sentence=sentence[:MAX_SENTENCE])
+
+    def _compare_column(self, column: Column, persons: Persons) -> Iterator[Finding]:
+        """Yield the signs that a column has other codes or other units than the schema expects."""
+        alone = TableEncoding(Label(self._schema.label.name, classes=("",)), (column,))  # no class is compared
+        if self._options.where and column.kind == "number" and self._fits_whole_table(alone):
+            return
+
+        topic = _TOPICS[column.kind]
+        common = compare_with_schema(_omit_rare(column, persons), alone, "the study")
+        for sentence in common:
+            yield Finding(topic=topic, level="warning", sentence=sentence[:MAX_SENTENCE])
+
+        if not common:
+            for sentence in compare_with_schema(self._included, alone, "the study"):
+                note = f"Because of a few patients, {sentence}"
+                yield Finding(topic=topic, level="note", sentence=note[:MAX_SENTENCE])
 
     def _fits_whole_table(self, schema: TableEncoding) -> bool:
         """The schema may describe the whole cohort, from which a subgroup differs by nature."""
@@ -108,7 +123,7 @@ class TableCheck:
 
 
 def _compare_persons(persons: Persons, schema: TableEncoding) -> Iterator[Finding]:
-    """If a schema makes each visit a patient, one patient with five visits passes the threshold."""
+    """Warn if the schema counts each visit as a patient, because one patient could then pass the threshold alone."""
     table = persons.table
     columns = [Column(name, "unused") for name in table.columns]
     own = find_person_column(table, columns, schema.encode_labels(table))
@@ -121,15 +136,21 @@ def _compare_persons(persons: Persons, schema: TableEncoding) -> Iterator[Findin
 
 
 def _identifies_persons(column: Column, persons: Persons) -> bool:
-    """Table 1 tells 0 from "fewer than 5", so a proposer could list the record numbers or ages that it asks about."""
+    """Return whether a column that the schema calls a category looks like an identifier or a quantity.
+
+    Table 1 tells 0 from "fewer than 5", so a proposer could list the record numbers or ages that it asks about.
+    """
     if column.kind != "category" or not column.width or persons.min_patients == 1:
         return False
+
     counts = persons.count(read_categories(column, persons.table))
     del counts[""]
-    if 2 * list(counts.values()).count(1) > max(counts.total(), persons.min_patients):
+    unique_values = list(counts.values()).count(1)
+    if 2 * unique_values > max(counts.total(), persons.min_patients):
         return True
     if len(counts) <= MOST_DISCRETE_VALUES or min(counts.values()) >= persons.min_patients:
         return False
+
     try:
         return recognise_kind(persons.table, column.name).kind != "category"
     except DataError:  # numbers with a few mistakes, or ambiguous dates

@@ -14,13 +14,15 @@ from flobc.studies.site.requests import Decline, decode_request
 def require_no_old_study(state: SiteState, decisions: Iterable[bytes] = ()) -> None:
     """Check that the site can continue each running study, unless one of the waiting ``decisions`` leaves it.
 
-    **Raises** OldVersionError.
+    Raises:
+        OldVersionError: If a running study has an earlier protocol version.
     """
     left = set()
     for data in decisions:
         with suppress(DataError):  # the site refuses it later
             if isinstance(request := decode_request("decisions", data), Decline):
                 left.add(request.study)
+
     running = (item for item in state.participations if item.proof and not item.end and item.study not in left)
     if old := [item for item in running if not is_current_protocol(item.protocol)]:
         names = ", ".join(item.name for item in old)

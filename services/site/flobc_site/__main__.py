@@ -33,19 +33,26 @@ def build_parser() -> ArgumentParser:
 @exiting_on_error()
 def main() -> None:
     """Run the site until SIGTERM or SIGINT."""
-    given = build_parser().parse_args()
-    directory = SiteDirectory(given.dir)
-    federation = load_document(FederationFile, given.federation)
-    secrets = (os.environ.get(f"FLOBC_KAFKA_{name}") for name in ("PASSWORD_FILE", "TOKEN_FILE", "KEY"))
-    runner = LocalRunner(directory, build_proxy(directory, federation), map(Path, filter(None, secrets)))
+    arguments = build_parser().parse_args()
+    directory = SiteDirectory(arguments.dir)
+    federation = load_document(FederationFile, arguments.federation)
+
+    runner = LocalRunner(directory, build_proxy(directory, federation), _list_kafka_secrets())
     if directory.load_policy().sandbox == "none":
         _warn(
             "With sandbox: none, approved code can read the site's key and all its data sets, and send them anywhere."
         )
     elif runner.sandbox_problem is not None:
         _warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
+
     with compiling_kernels():
-        run_site(directory, federation, given.id, runner, SiteFiles(directory.root), given.metrics)
+        run_site(directory, federation, arguments.id, runner, SiteFiles(directory.root), arguments.metrics)
+
+
+def _list_kafka_secrets() -> list[Path]:
+    """Return the files with the site's credentials for Kafka, which a sandbox must hide."""
+    values = (os.environ.get(f"FLOBC_KAFKA_{name}") for name in ("PASSWORD_FILE", "TOKEN_FILE", "KEY"))
+    return [Path(value) for value in values if value]
 
 
 def _warn(sentence: str) -> None:

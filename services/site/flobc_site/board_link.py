@@ -36,25 +36,38 @@ def get_board_name(federation_id: bytes) -> str:
 
 
 def find_kafka_access(federation: FederationFile, name: str, root: Path) -> KafkaAccess:
-    """Return how the site ``name`` reaches Kafka. A variable ``FLOBC_KAFKA...`` replaces what the federation says.
+    """Return how a site reaches Kafka. A variable ``FLOBC_KAFKA...`` replaces what the federation says.
 
-    **Raises** UsageError if the password is missing.
+    Args:
+        federation: Its newest version has Kafka's address, and perhaps its CA.
+        name: The site's name, which is also its default user in Kafka.
+        root: The site's directory. The CA is written to a file there.
+
+    Raises:
+        UsageError: If the password is missing.
     """
     version = federation.newest
     security, address = split_kafka(version.kafka)
-    values: dict[str, object] = {"kafka": address, "kafka_security": security}
+
+    defaults: dict[str, object] = {"kafka": address, "kafka_security": security}
     if security.startswith("sasl") and not os.environ.get("FLOBC_KAFKA_TOKEN_FILE"):
-        values["kafka_user"] = name
+        defaults["kafka_user"] = name
     if version.kafka_ca:
-        values["kafka_ca"] = path = root / "kafka-ca.pem"
-        write_atomically(path, [version.kafka_ca.encode()])
-    return read_settings(
-        KafkaCommand, **{key: values[key] for key in values if f"FLOBC_{key.upper()}" not in os.environ}
-    )
+        ca_path = root / "kafka-ca.pem"
+        write_atomically(ca_path, [version.kafka_ca.encode()])
+        defaults["kafka_ca"] = ca_path
+
+    unset = {key: value for key, value in defaults.items() if f"FLOBC_{key.upper()}" not in os.environ}
+    return read_settings(KafkaCommand, **unset)
 
 
 def open_board(settings: KafkaSettings, federation_id: bytes) -> Topic:
-    """Return the board's topic, and create it if it does not exist. **Raises** TransientError, UsageError."""
+    """Return the board's topic, and create it if it does not exist.
+
+    Raises:
+        TransientError: If Kafka cannot be reached.
+        UsageError: If Kafka refuses the site.
+    """
     name = get_board_name(federation_id)
     ensure_topic(settings, name, 1, None)
     return KafkaTopic(settings, name)
@@ -75,6 +88,7 @@ class BoardLink:
         self.position = 0
         self.problem: str | None = None
         self.news = threading.Event()
+
         self._open_topic = open_topic
         self._federation = federation
         self._outbox: deque[BoardRecord] = deque()
@@ -123,11 +137,12 @@ class BoardLink:
                 self._stopping.wait(_RETRY_S)
 
     def _follow(self, topic: Topic) -> None:
-        """Read the topic from its beginning, because it may be another one than before an error."""
+        """Read the topic from its beginning, because it may have been replaced since an error."""
         board = build_board(self._federation)
         position = topic.starts()[0]
         end = topic.ends()[0]
         sending = []
+
         while not self._stopping.is_set():
             if position >= end:
                 self.problem = None
@@ -135,6 +150,8 @@ class BoardLink:
                     self.board = board
                     self.news.set()
                 self.position = position
+
+            # A record leaves the outbox only after Kafka's client has it, which is what ``is_idle`` promises.
             while self._outbox:
                 record = self._outbox[0]
                 sending.append(topic.append(record.site, encode(record)))
@@ -142,6 +159,7 @@ class BoardLink:
             for future in [future for future in sending if future.done()]:
                 sending.remove(future)
                 future.result()
+
             for entry in topic.read(_READ_S):
                 board = apply_record(board, entry.value)
                 position = entry.offset + 1

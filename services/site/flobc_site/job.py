@@ -64,53 +64,77 @@ class _MisfitError(Exception):
 
 
 class Job:
-    """The study in the folder ``given``, with the data sets in ``data``. It sets this process's variables."""
+    """One study on one site's data. Building it sets this process's variables and its working directory.
 
-    def __init__(self, given: Path, data: Path) -> None:
-        self.plan = JobPlan.model_validate_json((given / JOB_PLAN).read_bytes())
-        self._proposal = decode(Proposal, (given / PROPOSAL).read_bytes())
+    Args:
+        inputs: The folder that ``write_job_input`` has written.
+        data: The folder with the data sets, below ``TRAIN`` and ``VALIDATION``.
+
+    Attributes:
+        plan: What the site has added to the proposal.
+    """
+
+    def __init__(self, inputs: Path, data: Path) -> None:
+        self.plan = JobPlan.model_validate_json((inputs / JOB_PLAN).read_bytes())
+        self._proposal = decode(Proposal, (inputs / PROPOSAL).read_bytes())
         self._genesis = self._proposal.genesis
         self._options = find_options(self._proposal)
-        self._given = given
+        self._inputs = inputs
         self._data = data
+
         self._findings: list[Finding] = []
-        self._digest: tuple[object, str] = (None, "")
+        self._hashed_stamps: list[tuple[Path, int, int]] | None = None
+        self._data_digest = ""
+
         os.environ.update(self.plan.environment)
-        os.chdir(given / CODE)
+        os.chdir(inputs / CODE)
 
     def find_data(self, part: str) -> Path:
         """Return a data directory. A no-code task names the data set, and any other gets its folder."""
         return self._data / part if self._options else self._data / part / self._proposal.dataset
 
     def hash_data(self) -> str:
-        """Return the digest of the data set's files. They are read only if one seems changed. **Raises** OSError."""
+        """Return the digest of the data set's files. They are read again only if one seems changed.
+
+        Raises:
+            OSError: If a file cannot be read.
+        """
         parts = (TRAIN, VALIDATION) if self.plan.has_validation else (TRAIN,)
         files = sorted(path for part in parts for path in _list_files(self._data / part / self._proposal.dataset))
-        stamps = [(path, found.st_size, found.st_ctime_ns) for path in files for found in [path.stat()]]
-        if stamps != self._digest[0]:
-            whole = hashlib.sha256()
-            for path in files:
-                with path.open("rb") as file:
-                    whole.update(
-                        bytes(path.relative_to(self._data)) + b"\0" + hashlib.file_digest(file, "sha256").digest()
-                    )
-            self._digest = (stamps, whole.hexdigest())
-        return self._digest[1]
+
+        stamps = []
+        for path in files:
+            status = path.stat()
+            stamps.append((path, status.st_size, status.st_ctime_ns))
+        if stamps == self._hashed_stamps:
+            return self._data_digest
+
+        whole = hashlib.sha256()
+        for path in files:
+            with path.open("rb") as file:
+                file_digest = hashlib.file_digest(file, "sha256").digest()
+            whole.update(bytes(path.relative_to(self._data)) + b"\0" + file_digest)
+
+        self._hashed_stamps = stamps
+        self._data_digest = whole.hexdigest()
+        return self._data_digest
 
     @cached_property
     def task(self) -> Task:
-        """The study's task, with the trainer's data as its source. **Raises** whatever its code raises."""
+        """The study's task, with the trainer's data as its source. Its own code may raise anything."""
         return self._open_task(TRAIN, "trainer")
 
     def measure(self, vector: Vector | None) -> SiteFigures | None:
         """Return the site's exact statistics of a model, or of its data alone; None if the task shows no examples.
 
-        **Shapes**: (D,).
+        Args:
+            vector: The model, of shape (D,), or None to describe only the data.
         """
         if has_capability(self.task, ProcessTask) and vector is not None and self.plan.trains:
             return self._measure_script(self.task, vector)
         if has_capability(self.task, PartitionedTask):
             return None
+
         has_alone = vector is not None and self.plan.trains and self._proposal.compare_alone
         return measure_site(
             self.task,
@@ -124,6 +148,7 @@ class Job:
     def _measure_script(self, trainer: ProcessTask, vector: Vector) -> SiteFigures:
         trained = trainer.count_training()
         trainer.stop_processes()  # a device may have no room for a second model
+
         task, splits = self._open_validator()
         with closing_task(task):
             return measure_script(
@@ -140,6 +165,7 @@ class Job:
         data = ""
         rows = ""
         counted = Check()
+
         with suppress(_MisfitError), self._examining("data"):
             data = self.hash_data()
             if self._options and self._proposal.schema:
@@ -148,6 +174,7 @@ class Job:
                 counted = _count(describe_site(self._options, self.find_data(TRAIN), self.plan.min_patients))
             else:
                 counted = self._check_task()
+
         return counted.model_copy(update={"findings": tuple(self._findings), "data": data, "rows": rows})
 
     @contextmanager
@@ -173,6 +200,7 @@ class Job:
 
         # The site too reads a schema that has passed. Python's limit on nesting depends on the caller; this does not.
         TypeAdapter(object).validate_json(self._proposal.schema)
+
         table = TableCheck(self.find_data(TRAIN) / options.path, Path(SCHEMA), options)
         with self._examining("columns"):
             table.require_columns()
@@ -181,46 +209,58 @@ class Job:
         return table.hash_rows()
 
     def _check_task(self) -> Check:
-        for unmet in list_unmet(self._proposal.requirements):
-            self._warn("packages", f"The study requires {unmet}; install this version.")
-        with self._examining("device"):
-            for role in ("validator", "trainer"):
-                _use_device(self.plan.choose_hardware(role))
-        if self._proposal.keep_updates and self.plan.trains:
-            needed_bytes = 2 * count_update_bytes(self._proposal)  # the validator's files, and the auditor's copy
-            if needed_bytes > shutil.disk_usage(self._given).free:
-                self._warn("device", f"A validator needs {show_size(needed_bytes)} for the updates; free disk space.")
+        """Try the task as the nodes would use it, and return the numbers of patients."""
+        self._check_machine()
+
         with self._examining("packages"):
             task = self.task
         splits = self._splits
         if self.plan.trains and not has_capability(task, PartitionedTask):
             for sentence in describe_overlap(splits):
                 self._warn("data", sentence)
+
         with self._examining("training"):
             self._rehearse(task)
         with self._examining("model"):
             first = self._first
-        if (
-            self.plan.trains
-            and compute_model_digest(first, self._genesis.model.chunk_size) != self._genesis.initial_model
-        ):
+        chunk_size = self._genesis.model.chunk_size
+        if self.plan.trains and compute_model_digest(first, chunk_size) != self._genesis.initial_model:
             self._warn(
                 "model",
                 "The task builds another first model here. If no site builds the proposer's, the study cannot begin.",
             )
+
         with self._examining("training"), closing_task(task):
             trained = self._take_step(first) if self.plan.trains and len(splits.train) else 0
-        if (figures := self.measure(first if self._proposal.kind == "validation" else None)) is not None:
-            counted = _count(figures)
-        elif self.plan.trains:
-            counted = Check(patients=trained, trained=trained)
-        else:
-            raise DataError("The task keeps its examples to itself, so a site can only train with it.")
-        if self.plan.trains and (self.plan.has_validation or figures is None):
-            return self._count_validated(counted)
-        if self.plan.trains:
-            return self._limit_to_sample(counted, task, splits)
-        return counted
+        return self._count_patients(trained)
+
+    def _check_machine(self) -> None:
+        """Check the packages, the devices and the disk space that the study needs."""
+        for unmet in list_unmet(self._proposal.requirements):
+            self._warn("packages", f"The study requires {unmet}; install this version.")
+
+        with self._examining("device"):
+            for role in ("validator", "trainer"):
+                _use_device(self.plan.choose_hardware(role))
+
+        if self._proposal.keep_updates and self.plan.trains:
+            needed_bytes = 2 * count_update_bytes(self._proposal)  # the validator's files, and the auditor's copy
+            if needed_bytes > shutil.disk_usage(self._inputs).free:
+                self._warn("device", f"A validator needs {show_size(needed_bytes)} for the updates; free disk space.")
+
+    def _count_patients(self, trained: int) -> Check:
+        """Return the study's numbers of patients. A task that shows no examples has stated ``trained`` of them."""
+        figures = self.measure(self._first if self._proposal.kind == "validation" else None)
+        if not self.plan.trains:
+            if figures is None:
+                raise DataError("The task keeps its examples to itself, so a site can only train with it.")
+            return _count(figures)
+
+        if figures is None:
+            return self._count_validated(Check(patients=trained, trained=trained))
+        if self.plan.has_validation:
+            return self._count_validated(_count(figures))
+        return self._limit_to_sample(_count(figures), self.task, self._splits)
 
     def _rehearse(self, task: Task) -> None:
         validate_same_model(task, self._genesis)
@@ -236,10 +276,12 @@ class Job:
             require_gradients(self.task)
         settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
         batch = self._splits.train[: settings.batch_size]
+
         if is_stateful(self.task):
             result, _ = self.task.train_with_state(first, batch, settings, 0, b"")
         else:
             result = self.task.train(first, batch, settings, 0)
+
         if not np.isfinite(result.vector).all():
             raise DataError("One training step gives weights that are not finite; check the data for missing values.")
         return result.examples
@@ -250,17 +292,22 @@ class Job:
         return task, self._load(task, part)
 
     def _count_validated(self, counted: Check) -> Check:
+        """Add the number of patients on which the site's validator would measure."""
         task, splits = self._open_validator()
         if has_capability(task, PartitionedTask):
-            return counted.model_copy(update={"validated": task.evaluate(self._first, splits.validation).examples})
-        patients = _count(measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)).validated
-        return self._limit_to_sample(counted.model_copy(update={"validated": patients}), task, splits)
+            examples = task.evaluate(self._first, splits.validation).examples
+            return counted.model_copy(update={"validated": examples})
+
+        figures = measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)
+        counted = counted.model_copy(update={"validated": _count(figures).validated})
+        return self._limit_to_sample(counted, task, splits)
 
     def _limit_to_sample(self, counted: Check, task: Task, splits: Splits) -> Check:
-        """A validator's losses are public, and hide a patient only among those of its sample."""
+        """Count only the validator's sample, because its public losses hide a patient only among these patients."""
         size = get_sample_size(self._genesis)
         if size is None or size >= len(splits.validation):
             return counted
+
         self._findings.append(Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(size)}."))
         rows = choose_sample(splits.validation, size)
         patients, classes = SiteData(splits, *read_origin(task)).count_sample(task, self._first, rows)
@@ -285,11 +332,13 @@ class Job:
 
     @cached_property
     def _first(self) -> Vector:
+        """The study's first model: built by the task, or the earlier model that the proposal names."""
         model = self._genesis.model
         if self._proposal.start is None:
             return compute_first_model(self.task, model, self._proposal.seed)
+
         digest = self._genesis.initial_model
-        vector = FileModels(self._given / MODELS).get(digest)
+        vector = FileModels(self._inputs / MODELS).get(digest)
         if vector is None or len(vector) != model.size or compute_model_digest(vector, model.chunk_size) != digest:
             raise DataError(
                 f"The site lacks the study's first model, {digest.hex()[:12]}; get its folder from the proposer, and "
@@ -328,11 +377,13 @@ def _list_files(folder: Path) -> Iterator[Path]:
 @collecting_rarely()
 def main() -> None:
     """Check the study in the folders that the command line names."""
-    given, work, data = map(Path, sys.argv[1:])
+    inputs, work, data = map(Path, sys.argv[1:])
     del sys.argv[1:]
     logging.basicConfig(format="%(message)s")
     logging.getLogger("flobc.script").setLevel(logging.INFO)  # the sandbox keeps no other file with a script's output
-    write_atomically(work / CHECK, [Job(given, data).check().model_dump_json().encode()], flush=False)
+
+    check = Job(inputs, data).check()
+    write_atomically(work / CHECK, [check.model_dump_json().encode()], flush=False)
     gc.freeze()  # or the exit would spend half a second on the objects of torch
 
 

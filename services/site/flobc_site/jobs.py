@@ -40,16 +40,19 @@ class _Job:
     assignment: Assignment
     attempts: int = 0
     since_s: int = 0
-    found: Check | None = None
-    _judged: tuple[object, Check] | None = None
+    result: Check | None = None
+    _judged: Check | None = None
+    _judged_inputs: object = None
 
     def judge(
-        self, found: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, has_ended: bool
+        self, result: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, has_ended: bool
     ) -> Check:
         """Return the result of ``judge_check``. It can take seconds, so only news for an open study renews it."""
-        if self._judged is None or (not has_ended and self._judged[0] != (found, dataset, earlier)):
-            self._judged = (found, dataset, earlier), judge_check(found, dataset, earlier, trains=self.plan.trains)
-        return self._judged[1]
+        inputs = (result, dataset, earlier)
+        if self._judged is None or (not has_ended and self._judged_inputs != inputs):
+            self._judged = judge_check(result, dataset, earlier, trains=self.plan.trains)
+            self._judged_inputs = inputs
+        return self._judged
 
 
 def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, exposure: Exposure) -> JobPlan:
@@ -64,6 +67,16 @@ def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, exposur
         environment=policy.environment,
         variables={"trainer": policy.trainer.list_variables(), "validator": policy.validator.list_variables()},
     )
+
+
+def _list_other_cohorts(state: SiteState, study: ProposedStudy) -> dict[str, CohortSummary]:
+    """Return by name the cohorts of the other studies that have published statistics of this data set, or still may."""
+    cohorts = {}
+    for item in state.participations:
+        is_other = item.dataset == study.proposal.dataset and item.study != study.id
+        if is_other and item.is_exact and item.cohort.patients and (item.report or not item.end):
+            cohorts[item.name] = item.cohort
+    return cohorts
 
 
 class StudyJobs:
@@ -83,41 +96,46 @@ class StudyJobs:
         """Return the finished checks by study, with the findings about their numbers of patients."""
         checks = {}
         for digest, job in self._jobs.items():
-            name = job.study.proposal.dataset
-            if job.found and name in policy.datasets and job.plan.min_patients == policy.datasets[name].min_patients:
-                others = (item for item in state.participations if item.dataset == name and item.study != digest)
-                earlier = {
-                    item.name: item.cohort
-                    for item in others
-                    if item.is_exact and item.cohort.patients and (item.report or not item.end)
-                }
-                own = state.find(digest)
-                checks[digest] = job.judge(job.found, policy.datasets[name], earlier, has_ended=bool(own and own.end))
+            dataset = policy.datasets.get(job.study.proposal.dataset)
+            if job.result is None or dataset is None or job.plan.min_patients != dataset.min_patients:
+                continue
+
+            own = state.find(digest)
+            earlier = _list_other_cohorts(state, job.study)
+            checks[digest] = job.judge(job.result, dataset, earlier, has_ended=bool(own and own.end))
         return checks
 
     def is_checking(self, study: bytes) -> bool:
         """Return whether a study's check runs, or waits for others to end."""
-        return study in self._jobs and self._jobs[study].found is None
+        return study in self._jobs and self._jobs[study].result is None
 
     def forget(self, study: bytes, before_s: float = float("inf")) -> None:
         """Let a study be checked again, if its check has ended before this time."""
-        if (job := self._jobs.get(study)) and job.found is not None and job.since_s < before_s:
+        job = self._jobs.get(study)
+        if job is not None and job.result is not None and job.since_s < before_s:
             del self._jobs[study]
 
     def step(self, site: Site, state: SiteState, board: Board, now_s: int) -> None:
-        """Start and stop jobs, and take their results. **Raises** FlobcError if the runner fails."""
+        """Start and stop jobs, and take their results.
+
+        Raises:
+            FlobcError: If the runner fails.
+        """
         started = {name: why for name, why in self._runner.list_started().items() if name.startswith(JOB_PREFIX)}
         self.problems = [f"A check does not run: {why}" for why in started.values() if why]
+
         wanted = [study for study in list_to_check(site, state, board, now_s) if self._can_read(site.policy, study)]
         jobs = {study.id: self._find_job(site.policy, state, board, study) for study in wanted}
         # A finished check stays, so that a steward can still read why the site has declined.
-        self._jobs = {digest: job for digest, job in self._jobs.items() if job.found is not None} | jobs
+        self._jobs = {digest: job for digest, job in self._jobs.items() if job.result is not None} | jobs
+
         for job in jobs.values():
             try:
                 self._advance(job, started, site.policy.slots, now_s)
             except (FlobcError, OSError) as error:
                 self.problems.append(f"The check of {job.study.proposal.name} does not run: {error}")
-        working = {job.assignment.name for job in jobs.values() if job.attempts and job.found is None}
+
+        working = {job.assignment.name for job in jobs.values() if job.attempts and job.result is None}
         for name in started.keys() - working:
             self._runner.stop(name)
         for path in self._directory.jobs.glob("*"):
@@ -127,37 +145,44 @@ class StudyJobs:
 
     def _remove_log(self, name: str) -> None:
         """Remove the log of an ended job, unless its check has failed."""
-        if not any(job.assignment.name == name and job.found and job.found.error for job in self._jobs.values()):
+        if not any(job.assignment.name == name and job.result and job.result.error for job in self._jobs.values()):
             shutil.rmtree(self._directory.logs / name, ignore_errors=True)  # on Kubernetes there is none
 
     def _can_read(self, policy: SitePolicy, study: ProposedStudy) -> bool:
         dataset = policy.datasets.get(study.proposal.dataset)
-        paths = () if dataset is None else filter(None, (dataset.path, dataset.validation))
-        return dataset is not None and not any(map(self._runner.describe_missing, paths))
+        if dataset is None:
+            return False
+        return not any(self._runner.describe_missing(path) for path in (dataset.path, dataset.validation) if path)
 
     def _find_job(self, policy: SitePolicy, state: SiteState, board: Board, study: ProposedStudy) -> _Job:
         """Return a study's job. It begins again if the policy now asks for another one."""
         plan = plan_job(policy, state, study, find_exposure(state, board, study))
+
         name = study.proposal.dataset
         data = {f"train/{name}": policy.datasets[name].path}
         if plan.has_validation:
             data[f"validation/{name}"] = str(policy.datasets[name].validation)
         job_name = f"{JOB_PREFIX}{study.id.hex()[:24]}"  # as long as the longest name of a study
         folder = self._directory.jobs / job_name
-        assignment = Assignment(job_name, folder, 0, None, data, bool(study.proposal.files), is_job=True)
+        has_code = bool(study.proposal.files)
+        assignment = Assignment(job_name, folder, slot=0, port=None, datasets=data, has_code=has_code, is_job=True)
+
         known = self._jobs.get(study.id)
-        return (
-            known if known and (known.plan, known.assignment) == (plan, assignment) else _Job(study, plan, assignment)
-        )
+        if known is not None and known.plan == plan and known.assignment == assignment:
+            return known
+        return _Job(study, plan, assignment)
 
     def _advance(self, job: _Job, started: dict[str, str | None], slots: int, now_s: int) -> None:
+        """Take a job's result if it has one, or else start it if a slot is free."""
+        if job.result is not None:
+            return
+
         name = job.assignment.name
         folder = JobFolder(job.assignment.folder)
-        if job.found is not None:
-            return
         if job.attempts:
-            job.found = folder.read_check() or self._find_failure(job, now_s, is_started=name in started)
-        if job.found is not None:
+            job.result = folder.read_check() or self._find_failure(job, now_s, is_started=name in started)
+
+        if job.result is not None:
             job.since_s = now_s
         elif name not in started and len(started) < slots:
             folder.create(job.study.proposal, job.plan, self._directory.list_models())

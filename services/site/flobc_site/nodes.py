@@ -1,16 +1,23 @@
-"""Keeps the nodes of a site's studies as its state requires, and notices when a study has ended."""
+"""Starts and stops the nodes of a site's studies as its state requires, and notices when a study has ended.
+
+Theory of operation: each step compares the stored state with what the runner has started. A running study without
+processes is started. An ended study is stopped, unless its validator still serves slower sites; once it has stopped,
+its privacy is settled and its folder is removed. A supervisor reports through files, and whatever follows from them is
+stored before anything else is done about it.
+"""
 
 from __future__ import annotations
 
 import errno
 import logging
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from flobc.errors import FlobcError
 from flobc.learning.user_code.task_names import SCRIPT
 from flobc.ports.sites import Assignment, Runner
-from flobc.protocol import versions
+from flobc.protocol.versions import is_current_protocol
 from flobc.runtime.credentials import KafkaAccess
 from flobc.studies.rules.board import Board
 from flobc.studies.rules.consent import (
@@ -22,7 +29,7 @@ from flobc.studies.rules.consent import (
     record_crash,
     settle,
 )
-from flobc.studies.rules.disclosure import build_report, is_current
+from flobc.studies.rules.disclosure import build_report, meets_threshold
 from flobc.studies.rules.policy import SitePolicy
 from flobc.studies.rules.recomputing import get_updates_path
 from flobc.studies.site.directory import RESULTS, SiteDirectory, SiteSecrets
@@ -36,7 +43,7 @@ MAX_STARTS = 4
 """A study fails here after this many starts without a new block. One more may be lost to a port that was just taken."""
 RESTART_S = 3
 COMPARE_S = 60
-"""This often, a study whose data has changed looks whether it is restored. Each look reads all of the data."""
+"""This often, a study whose data has changed checks whether it is restored. Each check reads all of the data."""
 DEPARTED_S = 30
 """After too many sites have left, the ledger has this long to get blocks that were certified before."""
 SILENT_S = 14 * 24 * 3600
@@ -62,9 +69,34 @@ class _Run:
     missed_data: str | None = None
     """The digest of the data set that the supervisor has looked for in vain."""
 
+    def read_progress(self, now_s: int) -> None:
+        """Read the supervisor's report. A new block clears the count of starts and the last failure."""
+        self.progress = self.folder.read_progress()
+        self.failure = self.progress.failure or self.failure
+
+        if self.progress.has_other_data:  # no crash, because the study continues once the steward has decided
+            self.missed_data = self.folder.read_plan().data
+            self.starts = 0
+        elif self.progress.height is not None:
+            self.missed_data = None
+
+        height = self.progress.height or 0
+        if height > self.height:
+            self.height = height
+            self.advanced_s = now_s
+            self.starts = 0
+            self.failure = None
+
 
 class StudyNodes:
-    """Compares the studies that must run with those that do. ``store`` makes a new state durable.
+    """Compares the studies that must run with those that do.
+
+    Args:
+        directory: The site's files, with a folder for each running study.
+        keys: The site's keys, from which those of the nodes are derived.
+        kafka: How the site reaches Kafka. The nodes get the same access.
+        runner: Runs each study's supervisor in a sandbox or a pod.
+        store: Makes a new state durable, and raises OSError if it cannot.
 
     Attributes:
         problems: Sentences about the studies that do not run as they must, from the last call of ``step``.
@@ -106,42 +138,68 @@ class StudyNodes:
         return run is not None and run.study.proposed.id == item.study and run.missed_data == item.data
 
     def step(self, state: SiteState, policy: SitePolicy, board: Board | None, now_s: int) -> None:
-        """Start and stop nodes, and store what has become of each study. **Raises** FlobcError if the runner fails."""
+        """Start and stop nodes, and store what has become of each study.
+
+        Args:
+            state: What the site has stored.
+            policy: The site's present policy, with the paths of its data sets.
+            board: The board, or None until the site has read it to its end.
+            now_s: The site's clock, in seconds since 1970.
+
+        Raises:
+            FlobcError: If the runner fails. An error of a single study only becomes one of the ``problems``.
+        """
         started = {name: why for name, why in self._runner.list_started().items() if not name.startswith(JOB_PREFIX)}
         self.problems = [f"The study {name} does not run: {why}" for name, why in started.items() if why]
         serving = [] if board is None else list_serving(state, board, now_s)
+
         known = {item.name: item for item in state.participations if item.proof is not None and item.has_chain}
         for name in started.keys() - known.keys():
             self._runner.stop(name)
+
         for name, item in known.items():
-            if item.end and name not in started and not (self._directory.studies / name).exists():
+            is_started = name in started
+            if item.end and not is_started and not (self._directory.studies / name).exists():
                 continue
-            if not versions.is_current_protocol(item.protocol):
-                self._remove_old(item, is_started=name in started)
+            if not is_current_protocol(item.protocol):
+                self._remove_old(item, is_started=is_started)
                 continue
+
             run = self._find_run(item, now_s)
-            busy = {self._runs[other].consent.slot for other in started if other in self._runs}
-            try:
-                if name in started:
+            busy_slots = {self._runs[other].consent.slot for other in started if other in self._runs}
+            can_start = not is_started and run.consent.slot not in busy_slots
+            # Without the board, the site cannot tell whether slower sites still need its validator.
+            may_be_needed = item in serving or (item.finished_s and board is None)
+
+            with self._noting_errors(name):
+                if is_started:
                     self._renew_credentials(name, run)
+
                 if item.end is None:
-                    after = self._watch(state, item, run, policy, board, now_s, is_started=name in started)
-                elif item in serving or (item.finished_s and board is None):
-                    after = state
-                elif name in started:
+                    before = state
+                    state = self._watch(state, item, run, policy, board, now_s, is_started=is_started)
+                    if state != before:
+                        self._store(state)
+                    elif can_start:
+                        self._start(state, item, run, policy, now_s)
+                elif item in serving and can_start:
+                    self._start(state, item, run, policy, now_s)
+                elif is_started and not may_be_needed:
                     self._runner.stop(name)
-                    continue
-                else:
-                    self._store(state := settle(state, item.end, self._count_published(run)))
+                elif not may_be_needed:
+                    # The folder has the trainer's count of updates, so it stays until that count is stored.
+                    state = settle(state, item.end, self._count_published(run))
+                    self._store(state)
                     run.folder.remove(self._directory.logs / name)
                     run.progress = Progress(height=run.progress.height, site_table=run.progress.site_table)
-                    continue
-                if after != state:
-                    self._store(state := after)
-                elif name not in started and run.consent.slot not in busy and (item.end is None or item in serving):
-                    self._start(state, item, run, policy, now_s)
-            except (FlobcError, OSError) as error:
-                self.problems.append(f"The study {name} does not run: {error}")
+
+    @contextmanager
+    def _noting_errors(self, name: str) -> Iterator[None]:
+        """Context manager: an error of one study becomes a problem, and does not hold up the others."""
+        try:
+            yield
+        except (FlobcError, OSError) as error:
+            self.problems.append(f"The study {name} does not run: {error}")
 
     def _renew_credentials(self, name: str, run: _Run) -> None:
         try:
@@ -183,48 +241,47 @@ class StudyNodes:
         is_started: bool,
     ) -> SiteState:
         """Return the state after a running study's news. A reason is published, so it quotes nothing of the nodes."""
-        proposed = run.study.proposed
-        name = proposed.proposal.name
-        run.progress = run.folder.read_progress()
-        run.failure = run.progress.failure or run.failure
-        if run.progress.has_other_data:  # no crash, because the study continues once the steward has decided
-            run.missed_data = run.folder.read_plan().data
-            run.starts = 0
-        elif run.progress.height is not None:
-            run.missed_data = None
-        if (run.progress.height or 0) > run.height:
-            run.height = run.progress.height or 0
-            run.advanced_s = now_s
-            run.starts = 0
-            run.failure = None
+        run.read_progress(now_s)
         if run.folder.has_result():
-            try:
-                model = run.folder.take_result(run.study, self._directory.public / RESULTS / name)
-            except FlobcError as error:
-                if getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT):  # the next step tries again
-                    raise
-                run.failure = str(error)
-                return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)
-            may_end_early = run.study.genesis.task.startswith(f"{SCRIPT}:")
-            height = run.height if may_end_early else proposed.proposal.rounds
-            run.progress = run.progress.model_copy(update={"height": height, "problems": ()})
-            measured = run.folder.read_measurement()
-            run.failure = f"The site's report has no statistics: {measured.failure}" if measured.failure else None
-            dataset = policy.datasets.get(item.dataset)
-            if dataset and measured.figures and not is_current(measured.figures, dataset):
-                run.failure = "The site's report has no statistics, because min_patients was raised during the study."
-            is_keeping = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
-            if is_keeping and not run.folder.take_updates(self._directory.root / get_updates_path(proposed.proposal)):
-                run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()
-            report = build_report(
-                proposed, dataset, model, measured, item.exposure, is_exact=item.is_exact, withheld=item.cohort.withheld
-            )
-            return finish(state, report, self._count_published(run), now_s)
+            return self._finish(state, item, run, policy, now_s)
+
         if not is_started and run.starts >= MAX_STARTS:
-            logger.error("the nodes of the study %s keep failing. %s", name, run.failure or "")
-            return record_crash(state, proposed.id)
+            logger.error("the nodes of the study %s keep failing. %s", item.name, run.failure or "")
+            return record_crash(state, item.study)
+
         reason = next(self._list_failures(run, policy, board, now_s), None)
-        return state if reason is None else settle(state, Status(proposed.id, "failed", reason), None)
+        return state if reason is None else settle(state, Status(item.study, "failed", reason), published=None)
+
+    def _finish(self, state: SiteState, item: Participation, run: _Run, policy: SitePolicy, now_s: int) -> SiteState:
+        """Take the supervisor's model and statistics, and return the state with the site's report."""
+        proposed = run.study.proposed
+        try:
+            model = run.folder.take_result(run.study, self._directory.public / RESULTS / item.name)
+        except FlobcError as error:
+            if getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT):  # the next step tries again
+                raise
+            run.failure = str(error)
+            return settle(state, Status(proposed.id, "failed", "its model does not verify"), published=None)
+
+        may_end_early = run.study.genesis.task.startswith(f"{SCRIPT}:")
+        height = run.height if may_end_early else proposed.proposal.rounds
+        run.progress = run.progress.model_copy(update={"height": height, "problems": ()})
+
+        measured = run.folder.read_measurement()
+        run.failure = f"The site's report has no statistics: {measured.failure}" if measured.failure else None
+        dataset = policy.datasets.get(item.dataset)
+        if dataset and measured.figures and not meets_threshold(measured.figures, dataset):
+            run.failure = "The site's report has no statistics, because min_patients was raised during the study."
+
+        must_keep_updates = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
+        updates_path = self._directory.root / get_updates_path(proposed.proposal)
+        if must_keep_updates and not run.folder.take_updates(updates_path):
+            run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()
+
+        report = build_report(
+            proposed, dataset, model, measured, item.exposure, is_exact=item.is_exact, withheld=item.cohort.withheld
+        )
+        return finish(state, report, self._count_published(run), now_s)
 
     def _list_failures(self, run: _Run, policy: SitePolicy, board: Board | None, now_s: int) -> Iterator[str]:
         if run.progress.has_invalid_chain:
@@ -235,7 +292,8 @@ class StudyNodes:
             yield f"the site no longer offers the data set {run.study.proposed.proposal.dataset}"
         if now_s > run.advanced_s + SILENT_S:
             yield f"there was no new block for {SILENT_S // 86400} days"
-        departures = board and describe_departures(run.study, board)
+
+        departures = None if board is None else describe_departures(run.study, board)
         if departures and run.height < run.study.proposed.proposal.rounds:
             run.departed_s = run.departed_s or now_s
             if now_s >= max(run.departed_s, run.advanced_s) + DEPARTED_S:
@@ -250,29 +308,32 @@ class StudyNodes:
         dataset = policy.datasets.get(name)
         if dataset is None or (dataset.epsilon is not None and not run.study.genesis.params.privacy.noise):
             return None
+
         data = {f"train/{name}": dataset.path}
         if run.consent.validator is None and dataset.validation is None:  # the digest covers both
             return data
         return None if dataset.validation_path is None else data | {f"validation/{name}": dataset.validation_path}
 
     def _start(self, state: SiteState, item: Participation, run: _Run, policy: SitePolicy, now_s: int) -> None:
+        """Write a study's input and start its supervisor, unless it was started too recently or too often."""
         proposed = run.study.proposed
         data = self._list_data(run, policy)
         pause_s = COMPARE_S if self.has_other_data(item) else RESTART_S
         if data is None or now_s < run.started_s + pause_s or run.starts >= MAX_STARTS:
             return
-        if missing := next(filter(None, map(self._runner.describe_missing, data.values())), None):
-            raise FlobcError(f"{missing}.")
+        for path in data.values():
+            if missing := self._runner.describe_missing(path):
+                raise FlobcError(f"{missing}.")
         if run.starts:
             logger.warning("starting the study %s again. %s", proposed.proposal.name, run.failure or "")
-        address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)
-        port = None if address is None else int(address.rpartition(":")[2])
+
         run.folder.write_input(run.study, state.federation, self._keys, self._kafka, policy.environment, item.data)
         plan = plan_job(policy, state, proposed, item.exposure)
         write_job_input(run.folder.input, proposed.proposal, plan, self._directory.list_models())
-        name = proposed.proposal.name
-        self._runner.start(
-            Assignment(name, run.folder.root, run.consent.slot, port, data, bool(run.study.genesis.code))
-        )
+
+        address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)
+        port = None if address is None else int(address.rpartition(":")[2])
+        has_code = bool(run.study.genesis.code)
+        self._runner.start(Assignment(item.name, run.folder.root, run.consent.slot, port, data, has_code))
         run.starts += 1
         run.started_s = now_s

@@ -31,7 +31,11 @@ class OnDemandServer:
         self._port = 0
 
     def listen(self, address: str) -> str:
-        """Accept clients at HOST:PORT, and return this address with the actual port. **Raises** OSError."""
+        """Accept clients at HOST:PORT, and return this address with the actual port.
+
+        Raises:
+            OSError: If the address is not available.
+        """
         host, _, port = address.rpartition(":")
         listener = listen(host, int(port))
         self._tunnels.forward(listener, self._connect)

@@ -31,17 +31,25 @@ class OutcomeFiles:
         self.outcomes: Mapping[bytes, Outcome] = {}
 
     def update(self, state: SiteState, board: Board) -> None:
-        """Add the board's new records, and the site's own. **Raises** OSError, DataError."""
+        """Add the board's new records, and the site's own.
+
+        Raises:
+            OSError: If a file cannot be read or written.
+            DataError: If a file has invalid records.
+        """
         own = {item.study: item for item in state.participations if item.has_readable_proof}
         for digest in {**board.studies, **own}:
-            study, item = sources = (board.studies.get(digest), own.get(digest))
-            if sources == self._sources.get(digest):
+            study = board.studies.get(digest)
+            item = own.get(digest)
+            if (study, item) == self._sources.get(digest):
                 continue
+
             listed = build_proof(board.federation, study.started) if study and study.started else None
-            if (proof := item.proof if item else listed) is not None:
+            proof = item.proof if item else listed
+            if proof is not None:
                 is_same = listed is not None and listed.consents == proof.consents  # a board can show another Start
                 self._store(digest, proof, study if is_same else None, item)
-            self._sources[digest] = sources
+            self._sources[digest] = (study, item)
 
     def _store(self, digest: bytes, proof: StudyProof, study: BoardStudy | None, item: Participation | None) -> None:
         path = self._folder / digest.hex()
@@ -49,10 +57,14 @@ class OutcomeFiles:
         with suppress(FileNotFoundError, RemoteProtocolError):
             stored = decode(OutcomeProof, path.read_bytes())
         before = stored if stored and stored.study.consents == proof.consents else OutcomeProof(proof, (), ())
+
         bodies = () if item is None else (item.report, item.end)
         signed = [sign_record(self._identity, proof.federation.id, body) for body in bodies if body is not None]
-        records = {(each.site, each.kind): each for each in (*(study.final if study else ()), *before.records, *signed)}
-        ignored = {*before.ignored, *(study.ignored if study else ())}
+        on_board = study.final if study else ()
+        # The last one wins, so the board cannot replace a stored record, or one of this site.
+        records = {(each.site, each.kind): each for each in (*on_board, *before.records, *signed)}
+        ignored = set(before.ignored).union(study.ignored if study else ())
+
         after = OutcomeProof(before.study, tuple(records[key] for key in sorted(records)), tuple(sorted(ignored)))
         if after != stored:
             write_atomically(path, [encode(after)])

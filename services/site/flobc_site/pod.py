@@ -38,19 +38,22 @@ def build_parser() -> ArgumentParser:
 @exiting_on_error()
 def main() -> None:
     """Run the site until SIGTERM."""
-    given = build_parser().parse_args()
+    arguments = build_parser().parse_args()
     directory = SiteDirectory(_ROOT, policy=_CONFIG / POLICY, secrets=_SECRETS / SECRETS)
     federation = load_document(FederationFile, _CONFIG / "federation.json")
     template = json.loads((_CONFIG / "study-pod.json").read_bytes())
     cluster = connect()
+
     proxy = build_proxy(directory, federation)
     tunnels = Tunnels()
-    tunnels.serve(listen(given.ip, PROXY_PORT), proxy.handle)  # not on localhost, where port-forwards arrive
-    tunnels.serve(listen(given.ip, CLOSED_PORT), lambda _: None)
-    runner = PodRunner(cluster, SitePod(given.namespace, given.pod, given.uid, given.ip, _ROOT), template, proxy)
-    inbox = ConfigMapInbox(cluster, given.namespace, given.release)
+    tunnels.serve(listen(arguments.ip, PROXY_PORT), proxy.handle)  # not on localhost, where port-forwards arrive
+    tunnels.serve(listen(arguments.ip, CLOSED_PORT), lambda _: None)  # ``pod_entry.py`` probes this port
+
+    pod = SitePod(arguments.namespace, arguments.pod, arguments.uid, arguments.ip, _ROOT)
+    runner = PodRunner(cluster, pod, template, proxy)
+    inbox = ConfigMapInbox(cluster, arguments.namespace, arguments.release)
     with serving_files(directory.public):
-        run_site(directory, federation, given.id, runner, inbox, _METRICS)
+        run_site(directory, federation, arguments.id, runner, inbox, _METRICS)
 
 
 if __name__ == "__main__":

@@ -17,12 +17,17 @@ from flobc.study_proof.federation import FederationFile
 _RETENTION_S = 600
 """No site reads old heartbeats. Kafka looks for expired records every five minutes, so less would gain little."""
 _READ_S = 1.0
-"""A heartbeat, and the end of the thread, are at most so late."""
+"""A heartbeat, and the end of the thread, are at most this late."""
 _RETRY_S = 2.0
 
 
 def open_heartbeats(settings: KafkaSettings, federation_id: bytes) -> Topic:
-    """Return the topic of heartbeats, and create it if it does not exist. **Raises** TransientError, UsageError."""
+    """Return the topic of heartbeats, and create it if it does not exist.
+
+    Raises:
+        TransientError: If Kafka cannot be reached.
+        UsageError: If Kafka refuses the site.
+    """
     name = f"flobc.{federation_id.hex()[:16]}.heartbeats"
     ensure_topic(settings, name, 1, _RETENTION_S)
     return KafkaTopic(settings, name, is_lossy=True)
@@ -32,7 +37,6 @@ class PresenceLink:
     """Connects a site's ``Presence`` with the topic.
 
     Attributes:
-        federation: The members. The site keeps this current.
         problem: Why the topic cannot be read or written at present, or None.
     """
 
@@ -43,12 +47,13 @@ class PresenceLink:
         federation: FederationFile,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.federation = federation
         self.problem: str | None = None
         self._open_topic = open_topic
         self._key = identity.public_key
+        self._federation = federation
         self._clock = clock
         self._presence = Presence(identity)
+
         self._topic: Topic | None = None
         self._sending: list[Future[None]] = []
         self._lock = threading.Lock()
@@ -69,10 +74,14 @@ class PresenceLink:
         """Whether the thread runs. Only a bug ends it before ``stop``."""
         return self._thread.is_alive()
 
+    def set_federation(self, federation: FederationFile) -> None:
+        """Accept the heartbeats of these members from now on. Any thread may call this."""
+        self._federation = federation
+
     def describe_members(self) -> dict[str, MemberPresence]:
         """Return the presence of each member by name. Any thread may call this."""
         with self._lock:
-            return self._presence.describe_members(self.federation, int(self._clock()))
+            return self._presence.describe_members(self._federation, int(self._clock()))
 
     def exchange(self, timeout_s: float) -> None:
         """Send the heartbeat that is due, and read those that arrive. An error becomes the ``problem``."""
@@ -80,19 +89,21 @@ class PresenceLink:
             if self._topic is None:
                 self._topic = self._open_topic()
                 self._topic.seek(self._topic.ends())
+
             self._send(self._topic)
             for entry in self._topic.read(timeout_s):
                 with self._lock:
-                    self._presence.on_record(self.federation, entry.value, int(self._clock()))
+                    self._presence.on_record(self._federation, entry.value, int(self._clock()))
         except FlobcError as error:
             self.problem = str(error)
             self._close()
 
     def _send(self, topic: Topic) -> None:
         with self._lock:
-            record = self._presence.build_heartbeat(self.federation, int(self._clock()), is_retry=self._must_retry())
+            record = self._presence.build_heartbeat(self._federation, int(self._clock()), is_retry=self._must_retry())
         if record is not None:
             self._sending.append(topic.append(self._key, record))
+
         while self._sending and self._sending[0].done():
             self._sending.pop(0).result()
             self.problem = None

@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
+from typing import NamedTuple
 
 from flobc.adapters.kafka import KafkaSettings, TokenEndpoint, list_brokers
 from flobc.errors import FlobcError, UsageError
@@ -61,8 +62,22 @@ class _Client:
     tunnels: Tunnels = field(default_factory=Tunnels)
 
 
+class _Refusal(NamedTuple):
+    """When a request was last refused, and the ``address`` that the policy would have to allow."""
+
+    address: str
+    at_s: float
+
+
 class SiteProxy:
-    """Implements the port ``Proxy``. ``get_kafka`` returns how the site itself reaches Kafka."""
+    """Implements the port ``Proxy``.
+
+    Args:
+        directory: The site's files. The proxy reads the policy's ``hosts`` anew for each request.
+        get_kafka: Returns how the site itself reaches Kafka.
+        ask_brokers: Returns the addresses of the brokers that Kafka advertises.
+        clock: Returns a monotonic time in seconds.
+    """
 
     def __init__(
         self,
@@ -76,20 +91,24 @@ class SiteProxy:
         self._ask_brokers = ask_brokers
         self._clock = clock
         self._clients: dict[str, _Client] = {}
+
         self._asking = threading.Lock()
         self._brokers: frozenset[str] = frozenset()
         self._asked_s = -math.inf
+
         self._reporting = threading.Lock()
-        self._refusals: dict[tuple[str, str], tuple[str, float]] = {}  # by subject and predicate: address and time
+        self._refusals: dict[tuple[str, str], _Refusal] = {}  # by the subject and the predicate of its sentence
 
     def admit(self, assignment: Assignment, address: str) -> dict[str, str]:
         """Let an assignment use the proxy, and return the environment variables for that."""
         self.dismiss(assignment.name)
         self._get_kafka()  # so that an error reaches the caller, and not a thread
+
         login = f"study:{secrets.token_hex(16)}"
         validators = () if assignment.is_job else StudyFolder(assignment.folder).read_plan().other_validators
         authorization = b"Basic " + base64.b64encode(login.encode())
         self._clients[assignment.name] = _Client(assignment, authorization, frozenset(map(_normalize, validators)))
+
         url = HttpProxy(address, login).url
         usual = {"https_proxy": url, "http_proxy": url, "no_proxy": "127.0.0.1,localhost"}
         return {"FLOBC_HTTP_PROXY": url, **usual, **{name.upper(): value for name, value in usual.items()}}
@@ -104,26 +123,31 @@ class SiteProxy:
         with self._reporting:
             hosts = self._load_hosts() if self._refusals else ()
             self._refusals = {
-                words: (address, at_s)
-                for words, (address, at_s) in self._refusals.items()
-                if self._clock() < at_s + REPORTED_S and not is_allowed(address, hosts)
+                words: refusal
+                for words, refusal in self._refusals.items()
+                if self._clock() < refusal.at_s + REPORTED_S and not is_allowed(refusal.address, hosts)
             }
             return [f"{subject} {predicate}." for subject, predicate in self._refusals]
 
     def report(self, assignment: Assignment, predicate: str, address: str = "") -> None:
-        """Add a sentence about a study or a job to the refusals. It goes when the policy allows ``address``."""
+        """Add a sentence about a study or a job to the refusals, until the policy allows ``address``."""
         subject = _describe(assignment)
         with self._reporting:
             known = [words[1] for words in self._refusals if words[0] == subject]
             if len(known) >= MAX_REPORTED and predicate not in known:
                 predicate = "was refused further connections"
-            self._refusals[subject, predicate] = (address, self._clock())
+            self._refusals[subject, predicate] = _Refusal(address, self._clock())
 
     def handle(self, connection: socket.socket) -> None:
-        """Answer one request, and return when its tunnel has ended. **Raises** OSError."""
+        """Answer one request, and return when its tunnel has ended.
+
+        Raises:
+            OSError: If the client's connection breaks.
+        """
         address, authorization = _read_request(connection)
         clients = list(self._clients.values())
         client = next((each for each in clients if secrets.compare_digest(each.authorization, authorization)), None)
+
         if client is None:
             _answer(connection, "407 Proxy Authentication Required", 'Proxy-Authenticate: Basic realm="site"')
         elif address is None:
@@ -137,14 +161,16 @@ class SiteProxy:
             server = self._connect(client, address)
         except (FlobcError, OSError, UnicodeError) as error:  # the last one for a name that DNS cannot encode
             reason = " ".join(str(error).split())
-            if isinstance(error, UsageError):  # nodes report by themselves that a server is away
+            if isinstance(error, UsageError):  # nodes report by themselves that a server is down
                 self.report(client.assignment, f"cannot reach {address}: {reason.rstrip('.')}")
             _answer(connection, f"502 The site cannot reach {address} ({reason})")
             return
+
         if server is None:
             self.report(client.assignment, _describe_refusal(address), address)
             _answer(connection, f"403 To allow {address}, add it to hosts in site.yaml")
             return
+
         with server:
             connection.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
             client.tunnels.join(connection, server)
@@ -154,6 +180,7 @@ class SiteProxy:
         kafka = self._get_kafka()
         is_study = not client.assignment.is_job
         brokers = {*map(_normalize, _list_addresses(kafka)), *self._brokers} if is_study else ()
+
         if address in client.validators or address in brokers:
             return _connect_through(kafka.proxy, address)
         if is_allowed(address, self._load_hosts()):
@@ -163,11 +190,12 @@ class SiteProxy:
         return None
 
     def _refresh_brokers(self) -> frozenset[str]:
-        """Return the brokers that Kafka has advertised. One that is away stays, because nodes still try it."""
+        """Return the brokers that Kafka has advertised. One that is down stays, because nodes still try it."""
         with self._asking:
             if self._clock() >= self._asked_s + BROKERS_S:
                 with suppress(FlobcError):  # the site reports that it cannot reach the board
-                    for broker in sorted(set(map(_normalize, self._ask_brokers(self._get_kafka()))) - self._brokers):
+                    advertised = set(map(_normalize, self._ask_brokers(self._get_kafka())))
+                    for broker in sorted(advertised - self._brokers):
                         logger.info("studies may connect to %r, which Kafka advertises as a broker", broker)
                         self._brokers |= {broker}
                         self._forget_refusals(broker)
@@ -203,8 +231,10 @@ def build_proxy(directory: SiteDirectory, federation: FederationFile) -> SitePro
 
 
 def _list_addresses(kafka: KafkaSettings) -> list[str]:
-    source = kafka.token_source
-    return [*kafka.address.split(","), *([source.address] if isinstance(source, TokenEndpoint) else [])]
+    addresses = kafka.address.split(",")
+    if isinstance(kafka.token_source, TokenEndpoint):
+        addresses.append(kafka.token_source.address)
+    return addresses
 
 
 def _describe(assignment: Assignment) -> str:
@@ -224,7 +254,9 @@ def _read_request(connection: socket.socket) -> tuple[str | None, bytes]:
             authorization = http.client.parse_headers(file).get("Proxy-Authorization", "")
         except http.client.HTTPException as error:
             raise ConnectionAbortedError from error
-    return _normalize(b":".join(match.groups()).decode()) if match else None, authorization.encode()
+
+    address = _normalize(b":".join(match.groups()).decode()) if match else None
+    return address, authorization.encode()
 
 
 def _answer(connection: socket.socket, status: str, *headers: str) -> None:
@@ -233,20 +265,20 @@ def _answer(connection: socket.socket, status: str, *headers: str) -> None:
 
 
 def _normalize(address: str) -> str:
-    """Return ``host:port`` in small letters, with brackets only around an IPv6 address."""
+    """Return ``host:port`` in lower case, with brackets only around an IPv6 address."""
     host, _, port = address.strip().lower().rpartition(":")
     host = host.strip("[]")
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _find_web_proxy(address: str) -> HttpProxy | None:
-    """Return the proxy that the site's variables ``https_proxy`` and ``no_proxy`` choose. **Raises** UsageError."""
+    """Return the proxy that the site's variables ``https_proxy`` and ``no_proxy`` choose, or None."""
     url = urllib.request.getproxies().get("https")
     return None if url is None or urllib.request.proxy_bypass(address) else HttpProxy.from_url(url)
 
 
 def _connect_through(upstream: HttpProxy | None, address: str) -> socket.socket:
-    """Return a connection. **Raises** UsageError if the upstream proxy refuses it, or else OSError."""
+    """Return a connection. Raise UsageError if the upstream proxy refuses it, and OSError for any other failure."""
     if upstream is None:
         return connect_directly(address)
     try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import shlex
 import shutil
 import site
 import subprocess
@@ -35,20 +36,43 @@ _STOP_S = 40.0
 """After this time a stopping study is killed. Its supervisor gives nodes and Redis 15 s each."""
 _PROBE_S = 30.0
 _INSIDE = Path("/study")
-_ISOLATION = (
-    *("--unshare-all", "--cap-drop", "ALL", "--new-session", "--die-with-parent"),
-    *("--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp"),
+_ISOLATION = shlex.split(
+    "--unshare-all --cap-drop ALL --new-session --die-with-parent --proc /proc --dev /dev --tmpfs /tmp"
 )
 _SYSTEM = (
-    *("/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys/devices/system", "/sys/fs/cgroup"),
-    *(f"/etc/{name}" for name in ("alternatives", "ld.so.cache", "localtime", "passwd", "group", "ssl/certs")),
-    *(f"/etc/{name}" for name in ("hosts", "nsswitch.conf", "pki/tls/certs", "pki/ca-trust")),
+    "/usr",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib64",
+    "/sys/devices/system",
+    "/sys/fs/cgroup",
+    "/etc/alternatives",
+    "/etc/ld.so.cache",
+    "/etc/localtime",
+    "/etc/passwd",
+    "/etc/group",
+    "/etc/ssl/certs",
+    "/etc/hosts",
+    "/etc/nsswitch.conf",
+    "/etc/pki/tls/certs",
+    "/etc/pki/ca-trust",
 )
 """What programs need in order to start, to count the cores, to find localhost and to check certificates."""
 _INHERITED = (
-    *("PATH", "LANG", "TZ", "LD_LIBRARY_PATH", "OPENBLAS_CORETYPE", "CUDA_VISIBLE_DEVICES"),
-    *("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE"),
-    *("HF_ENDPOINT", "HF_HUB_DISABLE_XET", "HF_HUB_DOWNLOAD_TIMEOUT", "HF_HUB_ETAG_TIMEOUT"),
+    "PATH",
+    "LANG",
+    "TZ",
+    "LD_LIBRARY_PATH",
+    "OPENBLAS_CORETYPE",
+    "CUDA_VISIBLE_DEVICES",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "REQUESTS_CA_BUNDLE",
+    "HF_ENDPOINT",
+    "HF_HUB_DISABLE_XET",
+    "HF_HUB_DOWNLOAD_TIMEOUT",
+    "HF_HUB_ETAG_TIMEOUT",
 )
 """Variables that describe the machine and hold no secrets."""
 
@@ -68,9 +92,11 @@ def find_sandbox_problem() -> str | None:
     """Return why bubblewrap does not work on this machine, or None."""
     if shutil.which("bwrap") is None:
         return "bubblewrap is not installed (Debian, Ubuntu: sudo apt install bubblewrap)"
-    command = ["bwrap", *_ISOLATION, *_mount({Path(path): Path(path) for path in _SYSTEM}, ()), "true"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_S, check=False)
-    return f"bubblewrap does not work here ({' '.join(done.stderr.split())})" if done.returncode else None
+
+    mounts = _mount({Path(path): Path(path) for path in _SYSTEM}, hidden=())
+    command = ["bwrap", *_ISOLATION, *mounts, "true"]
+    probe = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_S, check=False)
+    return f"bubblewrap does not work here ({' '.join(probe.stderr.split())})" if probe.returncode else None
 
 
 @contextmanager
@@ -92,7 +118,14 @@ class LocalRunner:
     """Runs supervisors as child processes. Implements the port ``Runner``.
 
     Call ``start`` from a thread that lives as long as the site, because Linux ends a sandbox with that thread.
-    ``secrets`` are further files that no study may read. **Raises** UsageError if Redis is not installed.
+
+    Args:
+        directory: The site's files, which no study may read.
+        proxy: The studies' only way out of their sandboxes.
+        secrets: Further files that no study may read.
+
+    Raises:
+        UsageError: If Redis is not installed.
     """
 
     def __init__(self, directory: SiteDirectory, proxy: SiteProxy, secrets: Iterable[Path] = ()) -> None:
@@ -101,6 +134,7 @@ class LocalRunner:
         self._secrets = (directory.root, directory.secrets, *secrets)
         self._started: dict[str, _Started] = {}
         self.sandbox_problem = find_sandbox_problem()
+
         redis = shutil.which("redis-server") or shutil.which("valkey-server")
         if redis is None:
             raise UsageError(
@@ -108,8 +142,10 @@ class LocalRunner:
                 "one (Debian, Ubuntu: sudo apt install redis-server)."
             )
         self._redis = Path(redis)
+
+        # Without a sandbox, nodes of an earlier process may have survived. They are killed only when the site has
+        # locked its directory, because another site may still use it.
         has_sandbox = self.is_isolating() and directory.load_policy().sandbox != "none"
-        # Their nodes are killed only when the site has locked its directory, because another site may still use it.
         self._inherited = [] if has_sandbox else list(directory.studies.glob("*"))
 
     def is_isolating(self) -> bool:
@@ -124,6 +160,7 @@ class LocalRunner:
         """Return the studies that may still have a process, each with the reason why it is stuck, or None."""
         while self._inherited:
             _kill_nodes(StudyFolder(self._inherited.pop()))
+
         for name, started in list(self._started.items()):
             if started.process.poll() is not None:
                 self.stop(name)
@@ -138,20 +175,27 @@ class LocalRunner:
         return dict.fromkeys(self._started)
 
     def start(self, assignment: Assignment) -> None:
-        """Start an assignment's process."""
+        """Start an assignment's process.
+
+        Raises:
+            UsageError: If its code needs a sandbox that this machine lacks, or one of its ports is taken.
+        """
         policy = self._directory.load_policy()
         folder = StudyFolder(assignment.folder)
         is_sandboxed = policy.sandbox != "none" and self.is_isolating()
         if assignment.has_code and not is_sandboxed and policy.sandbox != "none":
             raise UsageError(f"Its code needs a sandbox, but {self.sandbox_problem}.")
+
         base = _INSIDE if is_sandboxed else folder.root
         folders = [str(base / name) for name in ("input", "work", "data")]
         command = [sys.executable, "-P", "-m", assignment.program, *folders]
         environment = _build_environment(base / "work", _INSIDE / "shared" if is_sandboxed else get_cache().parent)
+
         logs = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)
         logs.mkdir(exist_ok=True)
         inodes = self._read_inodes(assignment.datasets.values())
+
         with ExitStack() as cleanup, (logs / "supervisor.txt").open("ab") as log:
             cleanup.callback(self._proxy.dismiss, assignment.name)
             network = cleanup.enter_context(closing(SandboxNetwork(assignment, self._proxy))) if is_sandboxed else None
@@ -161,6 +205,7 @@ class LocalRunner:
             else:
                 command = [*self.build_sandbox(assignment, policy), *network.entry, *command]
                 environment |= network.environment
+
             process = subprocess.Popen(
                 command,
                 stdin=subprocess.PIPE,
@@ -221,20 +266,20 @@ class LocalRunner:
         shared = [*map(Path, _SYSTEM), *_list_python(), self._redis, *map(self._resolve, policy.readable)]
         if (libraries := self._redis.resolve().parents[1] / "lib").is_dir():  # as in an environment of conda
             shared.append(libraries)
+
         paths = (path for item in policy.datasets.values() for path in (item.path, item.validation) if path)
         hidden = [*map(Path.resolve, self._secrets), *map(self._resolve, paths)]
         kernels = {_INSIDE / "shared" / "flobc" / "kernels": get_cache() / "kernels"}
-        devices = (str(path) for path in Path("/dev").glob("nvidia*"))
-        return [
-            "bwrap",
-            *_ISOLATION,
-            *_mount({path: path for path in sorted(shared)} | kernels, hidden),
-            *(word for place, source in data.items() for word in _mount({place: source}, set(hidden) - {source})),
-            *(word for device in devices for word in ("--dev-bind", device, device)),
-            *("--ro-bind", str(folder.input), str(_INSIDE / "input")),
-            *("--bind", str(folder.work), str(_INSIDE / "work")),
-            "--",
-        ]
+
+        command = ["bwrap", *_ISOLATION]
+        command += _mount({path: path for path in sorted(shared)} | kernels, hidden)
+        for place, source in data.items():
+            command += _mount({place: source}, set(hidden) - {source})
+        for device in Path("/dev").glob("nvidia*"):
+            command += ["--dev-bind", str(device), str(device)]
+        command += ["--ro-bind", str(folder.input), str(_INSIDE / "input")]
+        command += ["--bind", str(folder.work), str(_INSIDE / "work")]
+        return [*command, "--"]
 
 
 def _mount(sources: Mapping[Path, Path], hidden: Iterable[Path]) -> list[str]:
@@ -242,11 +287,16 @@ def _mount(sources: Mapping[Path, Path], hidden: Iterable[Path]) -> list[str]:
     present = {place: source.resolve() for place, source in sources.items() if source.exists()}
     # A folder's mount already shows what is in it, and bubblewrap cannot mount on a link there.
     needed = {place: present[place] for place in present if not any(parent in present for parent in place.parents)}
-    options = [word for place, source in needed.items() for word in ("--ro-bind", str(source), str(place))]
+
+    options = []
+    for place, source in needed.items():
+        options += ["--ro-bind", str(source), str(place)]
+
     existing = {path for path in hidden if path.exists()}
     for place, source in needed.items():
         inside = {path for path in existing if path.is_relative_to(source)}
-        for path in sorted(path for path in inside if inside.isdisjoint(path.parents)):
+        outermost = [path for path in inside if inside.isdisjoint(path.parents)]
+        for path in sorted(outermost):
             cover = ("--tmpfs",) if path.is_dir() else ("--ro-bind", os.devnull)
             options += [*cover, str(place / path.relative_to(source))]
     return options
@@ -259,17 +309,18 @@ def _list_packages() -> list[Path]:
 
 
 def _list_python() -> list[Path]:
-    folders = [sys.prefix, sys.base_prefix, *site.getsitepackages(), *filter(_is_searched, [site.USER_SITE])]
+    folders = [sys.prefix, sys.base_prefix, *site.getsitepackages(), *_list_user_site()]
     return [*map(Path, filter(None, folders)), *_list_packages()]
 
 
-def _is_searched(folder: str | None) -> bool:
-    return folder in sys.path
+def _list_user_site() -> list[str]:
+    """Return the folder of the user's own packages, if Python searches it."""
+    return [site.USER_SITE] if site.USER_SITE and site.USER_SITE in sys.path else []
 
 
 def _build_environment(work: Path, kernels: Path) -> dict[str, str]:
     """Return a supervisor's variables. Its cache of kernels begins as a copy, so that it cannot change the site's."""
-    folders = [*(path.parent for path in _list_packages()), *filter(_is_searched, [site.USER_SITE])]
+    folders = [*(path.parent for path in _list_packages()), *_list_user_site()]
     return {
         **{name: os.environ[name] for name in _INHERITED if name in os.environ},
         "HOME": str(work / "home"),

@@ -11,19 +11,21 @@ from contextlib import suppress
 
 
 def main() -> None:
-    """Do what the command line says."""
+    """Send the site its sockets, and become the command."""
     descriptor, ports, *command = sys.argv[1:]
     with socket.socket(fileno=int(descriptor)) as channel:
         socket.send_fds(channel, [b"."], [os.open("/proc/net/snmp", os.O_RDONLY)])
         for port in ports.split(","):
             with socket.create_server(("127.0.0.1", int(port))) as listener:
                 socket.send_fds(channel, [b"."], [listener.fileno()])
+
         if os.fork() == 0:
             with suppress(ConnectionError):  # the site has ended
                 while channel.recv(1):
                     with socket.socket() as unconnected:
                         socket.send_fds(channel, [b"."], [unconnected.fileno()])
             return
+
     os.execv(command[0], command)
 
 

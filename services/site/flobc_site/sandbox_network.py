@@ -1,6 +1,6 @@
 """Connects a sandbox, whose network has only a loopback device, with the site (ADR 64).
 
-**Theory of operation.** A socket stays in the network in which it was created, whichever process holds it. So
+Theory of operation: a socket stays in the network in which it was created, whichever process holds it. So
 ``sandbox_entry.py`` creates sockets in the sandbox, and sends them to the site. The site serves its proxy on such a
 listener, and reaches the study's servers through the others. Sockets only ever leave the sandbox, because code could
 connect one of the machine's network anywhere.
@@ -34,12 +34,15 @@ logger = logging.getLogger(__name__)
 
 
 class SandboxNetwork:
-    """The connections of one sandbox. **Raises** UsageError if a port of the study is taken.
+    """The connections of one sandbox.
 
     Attributes:
         inner: The socket that the sandbox must inherit.
         entry: The words that must precede the command in the sandbox.
         environment: Variables for that command.
+
+    Raises:
+        UsageError: If a port of the study is taken.
     """
 
     def __init__(self, assignment: Assignment, proxy: SiteProxy) -> None:
@@ -51,19 +54,25 @@ class SandboxNetwork:
         self._has_entered = threading.Event()
         self._counters: int | None = None
         self._unrouted = 0
+
         try:
             plan = None if assignment.is_job else StudyFolder(assignment.folder).read_plan()
             servers = _list_servers(plan) if plan else {}
             published = {name: self._publish(name, *address) for name, address in servers.items()}
+
             # Nodes use no proxy for this host, so validators of other sites on this machine need ports in the sandbox.
-            nearby = [port for host, port in map(_split, plan.other_validators if plan else ()) if host == HOST]
-            port = next(port for port in itertools.count(PROXY_PORT) if port not in (*nearby, *published.values()))
-            self.environment = proxy.admit(assignment, f"{HOST}:{port}") | {PORTS: json.dumps(published)}
+            other_validators = plan.other_validators if plan else ()
+            nearby = [port for host, port in map(_split, other_validators) if host == HOST]
+
+            taken = {*nearby, *published.values()}
+            proxy_port = next(port for port in itertools.count(PROXY_PORT) if port not in taken)
+            self.environment = proxy.admit(assignment, f"{HOST}:{proxy_port}") | {PORTS: json.dumps(published)}
         except BaseException:
             self._has_entered.set()
             self.close()
             raise
-        ports = ",".join(map(str, (port, *nearby)))
+
+        ports = ",".join(map(str, (proxy_port, *nearby)))
         self.entry = [sys.executable, "-I", "-S", sandbox_entry.__file__, str(self.inner.fileno()), ports]
         threading.Thread(target=self._enter, args=(nearby,), name="flobc-sandbox", daemon=True).start()
 
@@ -71,6 +80,7 @@ class SandboxNetwork:
         """Report new attempts to reach an IPv4 address directly. The kernel counts them, without the address."""
         if self._counters is None:
             return
+
         names, values, *_ = map(bytes.split, os.pread(self._counters, _COUNTERS_BYTES, 0).splitlines())
         count = int(values[names.index(b"OutNoRoutes")])
         if count > self._unrouted:
@@ -111,11 +121,12 @@ class SandboxNetwork:
         self._has_entered.set()
 
     def _connect(self, port: int) -> socket.socket:
-        """Return a connection to a port in the sandbox. **Raises** OSError."""
+        """Return a connection to a port in the sandbox."""
         self._has_entered.wait()
         with self._asking:
             self._channel.sendall(b".")
             descriptor = self._receive()
+
         try:  # the study's code may have sent any other descriptor
             with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as inside:
                 inside.connect((HOST, port))
@@ -135,9 +146,10 @@ def _list_servers(plan: Plan) -> dict[str, tuple[str, int]]:
     """Return where the machine offers each server of a study, by its name in ``PORTS``."""
     servers = {"validator": _split(plan.listen)} if plan.listen else {}
     if metrics := plan.environment.get("FLOBC_METRICS"):
-        host, port = _split(metrics)
-        roles = (role for role in METRICS_ROLES if plan.listen or role != "validator")
-        servers |= {f"{role} metrics": (host, port and port + METRICS_ROLES.index(role)) for role in roles}
+        host, first_port = _split(metrics)
+        for offset, role in enumerate(METRICS_ROLES):
+            if plan.listen or role != "validator":
+                servers[f"{role} metrics"] = (host, first_port + offset if first_port else 0)
     return servers | {"ledger": (HOST, 0), "explorer": (HOST, 0)}
 
 

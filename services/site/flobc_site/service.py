@@ -15,9 +15,9 @@ import logging
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from math import inf
@@ -37,7 +37,7 @@ from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import EXIT_USAGE, get_exit_code
 from flobc.runtime.service_logs import set_up_logging
 from flobc.studies.rules.board import Board, apply_record, build_board, build_start, conclude_proposal
-from flobc.studies.rules.checks import SiteMeasurement
+from flobc.studies.rules.checks import Check, SiteMeasurement
 from flobc.studies.rules.consent import (
     Participation,
     Site,
@@ -66,7 +66,7 @@ from flobc.studies.rules.policy import SitePolicy
 from flobc.studies.rules.reports import find_reported_model
 from flobc.studies.site.audit_log import AUDIT_LOG, AuditLog
 from flobc.studies.site.delivered_files import read_result_table
-from flobc.studies.site.directory import RESULTS, SiteDirectory
+from flobc.studies.site.directory import RESULTS, SiteDirectory, SiteSecrets
 from flobc.studies.site.overview import (
     OUTCOMES,
     OVERVIEW,
@@ -98,7 +98,7 @@ from flobc.study_proof.federation import (
 )
 from flobc.study_proof.proof import read_proof
 from flobc.study_proof.proposals import ProposedStudy, read_proposal
-from flobc.study_proof.records import BoardRecord, Proposal, RecordBody, Status, Stop, sign_record
+from flobc.study_proof.records import BoardRecord, Proposal, RecordBody, Report, Status, Stop, sign_record
 from flobc_site.board_link import BoardLink, find_kafka_access, open_board
 from flobc_site.jobs import FRESH_S, StudyJobs
 from flobc_site.nodes import StudyNodes
@@ -117,71 +117,187 @@ _RENEW_BEFORE = timedelta(days=90)
 logger = logging.getLogger(__name__)
 
 
+def run_site(
+    directory: SiteDirectory,
+    federation: FederationFile,
+    federation_id: bytes,
+    runner: Runner,
+    inbox: Inbox,
+    metrics_address: str = "",
+) -> None:
+    """Run a site until SIGTERM or SIGINT: load its files, connect to Kafka, take steps, and stop its studies.
+
+    Call this in the main thread, because it installs signal handlers.
+
+    Args:
+        directory: The site's keys, policy and state. It is locked while the site runs.
+        federation: The operator's copy of the federation's file.
+        federation_id: The id that this file must have.
+        runner: Runs checks and studies, in sandboxes or in pods.
+        inbox: Where commands leave their requests.
+        metrics_address: HOST:PORT at which to serve metrics. By default, none are served.
+
+    Raises:
+        UsageError: If the federation is not the expected one, or if the site already runs.
+        VersionError: If this release cannot take over the site. Nothing has been changed then.
+        FlobcError: If a thread that reads Kafka has died.
+    """
+    with explaining("The federation file cannot be used", "compare the id with the founder's"):
+        validate_federation(federation, federation_id)
+    keys = directory.load_secrets()
+
+    with lock_directory(directory.root), mark_running(directory.root), closing(Metrics()) as metrics:
+        state = directory.load_state(keys.identity.public_key, federation)
+        require_no_old_study(state, _read_decisions(inbox))
+
+        # The stored federation may have newer versions than the operator's file.
+        links = _connect(state.federation, keys, directory, metrics)
+        service = SiteService(directory, federation, links, runner, inbox, metrics)
+
+        set_up_logging("INFO")
+        if metrics_address:
+            logger.info("serving metrics on %s", metrics.serve(metrics_address))
+        _run_until_signal(service, links)
+
+
+@dataclass(frozen=True)
+class KafkaLinks:
+    """A site's connections to Kafka.
+
+    Attributes:
+        access: The address and the credentials, which the nodes of studies get too.
+        board: Follows the board, and sends the site's records.
+        presence: Exchanges heartbeats with the other members.
+        monitor: Warns of throttling, and of certificates that expire.
+    """
+
+    access: KafkaAccess
+    board: BoardLink
+    presence: PresenceLink
+    monitor: ConnectionMonitor
+
+
+def _connect(federation: FederationFile, keys: SiteSecrets, directory: SiteDirectory, meter: Meter) -> KafkaLinks:
+    """Return the site's links. They open their topics only once they are started."""
+    access = find_kafka_access(federation, keys.name, directory.root)
+    monitor = ConnectionMonitor(meter, list_certificate_files(access))
+    settings = replace(access.build_kafka(f"site-{keys.name}"), on_throttle=monitor.on_throttle)
+
+    board = BoardLink(partial(open_board, settings, federation.id), federation)
+    presence = PresenceLink(partial(open_heartbeats, settings, federation.id), keys.identity, federation)
+    return KafkaLinks(access, board, presence, monitor)
+
+
+def _run_until_signal(service: SiteService, links: KafkaLinks) -> None:
+    """Take a step after each change of the board, and at least every ``_STEP_S``. Stop everything at the end."""
+    signals: list[int] = []
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda received, _: signals.append(received))
+
+    links.board.start()
+    links.presence.start()
+    try:
+        while not signals and links.board.is_alive and links.presence.is_alive:
+            links.board.news.clear()  # before the step, so that a change during the step is not missed
+            service.step(int(time.time()))
+            links.board.news.wait(_STEP_S)
+    finally:
+        service.stop()
+        links.board.stop()
+        links.presence.stop()
+
+    if not signals:
+        raise FlobcError("A Kafka reader has died, so the site ends; start it again.")
+
+
 class SiteService:
-    """One site. ``step`` does all that is due. **Raises** UsageError if its files cannot be used."""
+    """One site. ``step`` does all that is due.
+
+    Args:
+        directory: The site's keys, policy and state. The caller has locked it.
+        federation: The members with which a new site begins. Later, its stored state has them.
+        links: Its connections to Kafka. The caller starts and stops them.
+        runner: Runs checks and studies, in sandboxes or in pods.
+        inbox: Where commands leave their requests.
+        meter: Gets the site's metrics.
+
+    Raises:
+        UsageError: If the site's files cannot be used.
+    """
 
     def __init__(
         self,
         directory: SiteDirectory,
         federation: FederationFile,
-        kafka: KafkaAccess,
-        ports: tuple[BoardLink, PresenceLink, Runner, Inbox],
+        links: KafkaLinks,
+        runner: Runner,
+        inbox: Inbox,
         meter: Meter = SILENCE,
     ) -> None:
         self._directory = directory
-        self._link, self._presence, self._runner, self._inbox = ports
+        self._links = links
+        self._runner = runner
+        self._inbox = inbox
         self._meter = meter
+
         self._keys = directory.load_secrets()
         self._policy = directory.load_policy()
-        self._policy_problem: str | None = None
         self._state = directory.load_state(self._keys.identity.public_key, federation)
-        self._nodes = StudyNodes(directory, self._keys, kafka, self._runner, self._store)
-        self.connections = ConnectionMonitor(meter, list_certificate_files(kafka))
-        self._jobs = StudyJobs(directory, self._runner)
+
+        self._nodes = StudyNodes(directory, self._keys, links.access, runner, self._store)
+        self._jobs = StudyJobs(directory, runner)
         self._outcomes = OutcomeFiles(directory.public / OUTCOMES, self._keys.identity)
-        self._publisher = Publisher(AuditLog(directory.public / AUDIT_LOG), self._link)
-        self._answers: dict[Queue, dict[str, str]] = {queue: {} for queue in QUEUES}
+        self._publisher = Publisher(AuditLog(directory.public / AUDIT_LOG), links.board)
+
+        # Each step sets these anew.
         self._is_stored = True
         self._problems: list[str] = []
-        self._unusable: dict[str, str] = {}
+        self._unusable: dict[str, str] = {}  # why a data set cannot be used, by its name
+
+        # What commands and the log have been told, and the parts of the overview that are cached.
+        self._answers: dict[Queue, dict[str, str]] = {queue: {} for queue in QUEUES}
         self._overview: Overview | None = None
-        self._views: tuple[object, list[StudyView]] = (None, [])
-        self._tables: dict[bytes, SiteTable | None] = {}
         self._logged: set[str] = set()
+        self._views: list[StudyView] = []
+        self._views_inputs: object = None
+        self._tables: dict[bytes, SiteTable | None] = {}
 
     def step(self, now_s: int) -> None:
-        """Take requests, decide, publish, start and stop nodes, and write the overview."""
-        board = self._link.board
+        """Take requests, decide, publish, start and stop nodes, and write the overview.
+
+        An error in one of these parts becomes a problem in the overview, and the other parts still run.
+        """
+        board = self._links.board.board
         self._problems = []
-        site = self._add_checks(self._read_site(), now_s)
-        answered: list[tuple[Queue, str]] = []
         self._is_stored = True
+        site = self._add_checks(self._read_site(), now_s)
+
+        answered: list[tuple[Queue, str]] = []
         for queue in reversed(QUEUES):  # decisions first, so that a withdrawal precedes all else
             with self._noting(f"The site cannot take {queue}"):
-                answered += ((queue, name) for name in self._take_requests(queue, site, board, now_s))
+                answered.extend((queue, name) for name in self._take_requests(queue, site, board, now_s))
+
         if board is not None:
             with self._noting("The site cannot check studies"):
                 self._jobs.step(site, self._state, board, now_s)
             site = self._add_checks(site, now_s)
+
             with self._noting("The site cannot answer proposals"):
                 self._copy_proposals(board)
                 self._store(apply_board(site, self._state, board, now_s))
                 site = self._add_checks(site, now_s)  # a study may just have started
                 self._report_checks(site, now_s)
-                for record in (*list_unpublished(site, self._state, board), *self._list_duties(board, now_s)):
-                    self._publisher.publish(record, self._state, board, now_s)
+                self._publish_due(site, board, now_s)
+
         with self._noting("The site cannot start or stop studies"):
-            if self._is_stored:
-                self._publisher.log_nodes(self._state, now_s)
-                self._nodes.step(self._state, self._policy, board, now_s)
-            else:  # the change that the disk did not take may be a withdrawal
-                self._nodes.stop_all()
-                self._problems.append("All studies are stopped until the site can store its state.")
+            self._step_nodes(board, now_s)
         with self._noting("The site cannot keep the sites' reports"):
             self._outcomes.update(self._state, board or build_board(self._state.federation))
-        self._presence.federation = self._state.federation
+        self._links.presence.set_federation(self._state.federation)
+
+        # A request is removed only once the overview has its answer.
         with self._noting("The site cannot write its overview"):
-            self._report(self._describe(site, board, now_s))
+            self._report(self._build_overview(site, board, now_s))
             for queue, name in answered:
                 with self._noting("The site cannot remove a request"):
                     self._inbox.remove(queue, name)
@@ -204,14 +320,31 @@ class SiteService:
             self._problems.append(f"{failure}: {error}")
 
     def _store(self, state: SiteState) -> None:
-        if state != self._state:
-            try:
-                self._nodes.create_folders(self._state, state)
-                self._directory.save_state(state)
-            except OSError:
-                self._is_stored = False
-                raise
-            self._state = state
+        """Make a new state durable, and only then use it."""
+        if state == self._state:
+            return
+
+        try:
+            self._nodes.create_folders(self._state, state)
+            self._directory.save_state(state)
+        except OSError:
+            self._is_stored = False
+            raise
+        self._state = state
+
+    def _publish_due(self, site: Site, board: Board, now_s: int) -> None:
+        """Publish all records that follow from the stored state, and that the board still lacks."""
+        for record in (*list_unpublished(site, self._state, board), *self._list_duties(board, now_s)):
+            self._publisher.publish(record, self._state, board, now_s)
+
+    def _step_nodes(self, board: Board | None, now_s: int) -> None:
+        if not self._is_stored:  # the change that the disk did not take may be a withdrawal
+            self._nodes.stop_all()
+            self._problems.append("All studies are stopped until the site can store its state.")
+            return
+
+        self._publisher.log_nodes(self._state, now_s)
+        self._nodes.step(self._state, self._policy, board, now_s)
 
     def _read_site(self) -> Site:
         """Return the site with its present policy. A data set that cannot be used has no standing consent."""
@@ -221,14 +354,18 @@ class SiteService:
         except UsageError as error:  # the operator may have meant to take a rule away
             problem = "the site's policy is invalid"
             self._problems.append(f"The site consents to nothing, because its policy is invalid: {error}")
+
         self._unusable = {}
         for name, dataset in self._policy.datasets.items():
             with self._noting(f"The data set {name} cannot be used"):
+                # It counts as unusable until all its paths are found.
                 self._unusable[name] = problem or f"the data set {name} cannot be used"
                 for path in filter(None, (dataset.path, dataset.validation)):
-                    require((missing := self._runner.describe_missing(path)) is None, f"{missing}.")
+                    missing = self._runner.describe_missing(path)
+                    require(missing is None, f"{missing}.")
                 if problem is None:
                     del self._unusable[name]
+
         runs_code = self._runner.is_isolating() or self._policy.sandbox == "none"
         return Site(self._keys.identity, _without_rules(self._policy, self._unusable), runs_code)
 
@@ -242,35 +379,40 @@ class SiteService:
     def _report_checks(self, site: Site, now_s: int) -> None:
         """End the started studies without training, whose checks have all statistics."""
         for item in self._state.participations:
-            check = site.checks.get(item.study)
             if item.proof is None or item.end or item.has_chain or self._has_other_data(site, item):
                 continue
+
+            check = site.checks.get(item.study)
             if item.dataset not in site.policy.datasets:
                 reason = f"the site no longer offers the data set {item.dataset}"
-                self._store(settle(self._state, Status(item.study, "failed", reason), 0))
+                self._store(settle(self._state, Status(item.study, "failed", reason), published=0))
             elif check is not None and check.error:
-                self._store(settle(self._state, Status(item.study, "failed", describe_misfit(check.error)), 0))
+                reason = describe_misfit(check.error)
+                self._store(settle(self._state, Status(item.study, "failed", reason), published=0))
             elif check is not None and item.dataset not in self._unusable:
-                study = self._load_proposal(item.study)
-                dataset = site.policy.datasets[item.dataset]
-                measured = SiteMeasurement(figures=check.figures)
-                report = build_report(
-                    study,
-                    dataset,
-                    study.proposal.start_digest,
-                    measured,
-                    item.exposure,
-                    is_exact=True,
-                    withheld=item.cohort.withheld,
-                )
-                self._store(finish(self._state, report, 0, now_s))
+                report = self._build_check_report(site, item, check)
+                self._store(finish(self._state, report, published=0, now_s=now_s))
+
+    def _build_check_report(self, site: Site, item: Participation, check: Check) -> Report:
+        study = self._load_proposal(item.study)
+        return build_report(
+            study,
+            dataset=site.policy.datasets[item.dataset],
+            model=study.proposal.start_digest,
+            measured=SiteMeasurement(figures=check.figures),
+            exposure=item.exposure,
+            is_exact=True,
+            withheld=item.cohort.withheld,
+        )
 
     def _has_other_data(self, site: Site, item: Participation) -> bool:
         """Return whether a started study waits, because its data set is not the one that was approved."""
         if item.proof is None or item.end is not None:
             return False
+        if item.has_chain:
+            return self._nodes.has_other_data(item)
         check = site.checks.get(item.study)
-        return self._nodes.has_other_data(item) if item.has_chain else bool(check and check.data not in ("", item.data))
+        return check is not None and check.data not in ("", item.data)
 
     def _take_requests(self, queue: Queue, site: Site, board: Board | None, now_s: int) -> Iterator[str]:
         """Carry out a queue's requests, and yield the names of those that have their answer."""
@@ -286,28 +428,35 @@ class SiteService:
                 except UsageError as error:
                     logger.warning("refused a request, because %s", error)
                     answer = str(error)
+
                 author = describe_author(data, self._inbox.find_owner(queue, name))
                 self._publisher.log_request(f"{queue}/{name}", request, author, answer, self._state, board, now_s)
                 answers[name] = answer
             yield name
 
     def _carry_out(self, request: Request, site: Site, board: Board | None, now_s: int) -> bool:
-        """Return whether a request is done. If not, the next step repeats it. **Raises** UsageError to refuse it."""
+        """Return whether a request is done. If not, the next step repeats it. A UsageError refuses it."""
+        # This comes first, because a steward must be able to leave a study without the board.
         if isinstance(request, Decline):
             study = self._load_proposal(request.study)
             name = study.version.get_card(self._state.key).name
             require(name in study.proposal.sites, f"{name} is not invited")
             self._store(decline(self._state, study, request.reason))
             return True
-        require(self._link.problem is None, f"it cannot reach the board: {self._link.problem}")
+
+        problem = self._links.board.problem
+        require(problem is None, f"it cannot reach the board: {problem}")
         if board is None:
             return False
+
+        # These requests are done once the board has their record.
         if isinstance(request, StartNow | Stop):
             return self._conclude(request, board, now_s)
         if isinstance(request, FederationVersion):
             return self._approve_version(request, board, now_s)
         if isinstance(request, Proposal):
             return self._propose(request, site, board, now_s)
+
         if isinstance(request, Approve):
             self._approve(request.study, site, board, now_s)
         elif isinstance(request, CheckAgain):
@@ -315,20 +464,23 @@ class SiteService:
             if study in list_to_check(site, self._state, board, now_s):  # otherwise its findings would just be gone
                 self._jobs.forget(study.id)
         else:
-            require((problem := find_unknown_consent(self._state, board)) is None, str(problem))
+            problem = find_unknown_consent(self._state, board)
+            require(problem is None, str(problem))
             self._store(restore_account(site.policy, self._state, board))
         return True
 
     def _approve(self, study: bytes, site: Site, board: Board, now_s: int) -> None:
         unusable = self._unusable.get(self._load_proposal(study).proposal.dataset)
         require(unusable is None, str(unusable))
+
         item = self._state.find(study)
         has_other_data = item is not None and self._has_other_data(site, item)
         check = site.checks.get(study)
         if has_other_data:
-            state = approve_data(self._state, study, filter(None, [check]))
+            state = approve_data(self._state, study, shown=[] if check is None else [check])
         else:
             state = approve(site, self._state, board, study, now_s)
+
         if state != self._state:
             may_be_fixed = has_other_data or (check is not None and check.doubts)
             self._jobs.forget(study, inf if may_be_fixed else now_s - FRESH_S)
@@ -337,9 +489,11 @@ class SiteService:
     def _propose(self, proposal: Proposal, site: Site, board: Board, now_s: int) -> bool:
         """Publish a proposal, unless this site would have to decline it. It may describe the site's data."""
         record = self._sign(proposal)
+
         # Sites that can read the other study would ignore this one.
         is_taken = any(other.name == proposal.name for other in board.other_versions.values())
         require(not is_taken, f"there is already a study {proposal.name}, of another protocol version")
+
         if self._keys.name in proposal.sites and self._is_new(record, board):
             refusal = find_refusal(site, self._state, read_proposal(board.federation, record))
             require(refusal is None, f"{refusal}; to propose the study only to others, name them with --sites")
@@ -349,14 +503,19 @@ class SiteService:
         study = board.studies.get(request.study)
         if study is None or study.proposed.record.site != self._state.key:
             raise DataError("only its proposer can start or stop a study")
-        if isinstance(request, StartNow):
-            require(study.cancellation is None, f"the study is cancelled: {study.cancellation}")
-            if study.started is not None:
+
+        if isinstance(request, Stop):
+            if study.cancellation or study.stop:
                 return True
-            if isinstance(start := build_start(study), Stop):
-                raise DataError(start.reason)
-            return self._send(start, board, now_s)
-        return bool(study.cancellation or study.stop) or self._send(request, board, now_s)
+            return self._send(request, board, now_s)
+
+        require(study.cancellation is None, f"the study is cancelled: {study.cancellation}")
+        if study.started is not None:
+            return True
+        start = build_start(study)
+        if isinstance(start, Stop):
+            raise DataError(start.reason)
+        return self._send(start, board, now_s)
 
     def _approve_version(self, version: FederationVersion, board: Board, now_s: int) -> bool:
         if version in board.federation.versions:
@@ -369,14 +528,15 @@ class SiteService:
         return True
 
     def _send(self, body: RecordBody, board: Board, now_s: int) -> bool:
-        """Publish a record, and return whether the board has it. **Raises** UsageError if the board would ignore it."""
+        """Publish a record, and return whether the board has it. Raise UsageError if the board would ignore it."""
         record = self._sign(body)
-        if is_new := self._is_new(record, board):
+        is_new = self._is_new(record, board)
+        if is_new:
             self._publisher.publish(record, self._state, board, now_s)
         return not is_new
 
     def _is_new(self, record: BoardRecord, board: Board) -> bool:
-        """Return whether the board lacks a record. **Raises** UsageError if it would ignore it."""
+        """Return whether the board lacks a record. Raise UsageError if it would ignore it."""
         require(self._state.federation.newest.find_card(self._state.key), "the site is no member of the federation")
         if record.digest in board.seen:
             return False
@@ -392,9 +552,10 @@ class SiteService:
         for study in board.studies.values():
             if study.proposed.record.site == self._state.key and (conclusion := conclude_proposal(study, now_s)):
                 yield self._sign(conclusion)
-        known = self._state.federation
-        if known.changes[len(board.federation.changes) :] and board.federation.newest.find_card(self._state.key):
-            yield self._sign(known.changes[len(board.federation.changes)])
+
+        lacking = self._state.federation.changes[len(board.federation.changes) :]
+        if lacking and board.federation.newest.find_card(self._state.key):
+            yield self._sign(lacking[0])
 
     def _copy_proposals(self, board: Board) -> None:
         for study in board.studies.values():
@@ -408,33 +569,38 @@ class SiteService:
 
     def _load_record(self, digest: bytes) -> BoardRecord:
         item = self._state.find(digest)
+        if item is not None and item.proof is not None:
+            return item.proof.proposal
+
         try:
-            path = self._directory.public / PROPOSALS / digest.hex()
-            return item.proof.proposal if item and item.proof else decode(BoardRecord, path.read_bytes())
+            return decode(BoardRecord, (self._directory.public / PROPOSALS / digest.hex()).read_bytes())
         except (FileNotFoundError, RemoteProtocolError) as error:
             raise DataError(f"the site knows no study with the digest {digest.hex()[:12]}") from error
 
-    def _describe(self, site: Site, board: Board | None, now_s: int) -> Overview:
+    def _build_overview(self, site: Site, board: Board | None, now_s: int) -> Overview:
         state = self._state
         known = board or build_board(state.federation)
+
         inputs = (site.policy, site.checks, state, board, self._outcomes.outcomes)
-        if inputs != self._views[0]:
-            pending = (item for item in state.participations if item.proof is None and item.end is None)
-            readable = (item.study for item in pending if is_current_protocol(item.protocol))
-            views = describe_studies(site, state, known, map(self._load_proposal, readable))
-            self._views = (inputs, [self._add_result(self._add_outcome(view)) for view in views])
-        self._answers = {queue: dict(list(self._answers[queue].items())[-_KEPT_ANSWERS:]) for queue in QUEUES}
+        if inputs != self._views_inputs:
+            self._views = self._describe_studies(site, known)
+            self._views_inputs = inputs
+        studies = [self._add_progress(view) for view in self._add_waits(self._views, site, known, now_s)]
+
+        for queue, answers in self._answers.items():
+            self._answers[queue] = dict(list(answers.items())[-_KEPT_ANSWERS:])
+
         return Overview(
             name=self._keys.name,
             key=state.key,
-            time_s=now_s - now_s % _OVERVIEW_S,
+            time_s=now_s - now_s % _OVERVIEW_S,  # rounded, so that the time alone seldom causes a write
             federation=state.federation,
             has_board=board is not None,
-            members=self._presence.describe_members(),
+            members=self._links.presence.describe_members(),
             slots=site.policy.slots,
             obstacle=find_obstacle(site, state, known),
             datasets=describe_datasets(site, state),
-            studies=tuple(map(self._add_progress, self._add_waits(self._views[1], site, known, now_s))),
+            studies=tuple(studies),
             other_versions=list_other_versions(state, known),
             changes=describe_changes(known),
             ignored={str(defect): count for defect, count in known.ignored.items()},
@@ -447,14 +613,23 @@ class SiteService:
             ),
         )
 
+    def _describe_studies(self, site: Site, board: Board) -> list[StudyView]:
+        pending = (item for item in self._state.participations if item.proof is None and item.end is None)
+        consented = [self._load_proposal(item.study) for item in pending if is_current_protocol(item.protocol)]
+        views = describe_studies(site, self._state, board, consented)
+        return [self._add_result(self._add_outcome(view)) for view in views]
+
     def _add_waits(self, views: list[StudyView], site: Site, board: Board, now_s: int) -> Iterator[StudyView]:
         state = self._state
         waits = {
             item.id: describe_wait(site, state, board, item, now_s) for item in list_unanswered(state, board, now_s)
         }
         for item in state.participations:
-            if state.find_approval(item.study) or self._has_other_data(site, item):
-                waits[item.study] = "check" if state.find_approval(item.study) else "steward"
+            if state.find_approval(item.study):
+                waits[item.study] = "check"
+            elif self._has_other_data(site, item):
+                waits[item.study] = "steward"
+
         for view in views:
             changes = {"waits_for": waits.get(view.digest), "is_checking": self._jobs.is_checking(view.digest)}
             yield view.model_copy(update=changes)
@@ -475,6 +650,7 @@ class SiteService:
         item = self._state.find(view.digest)
         if item is None or item.proof is None or not (item.finished_s and item.has_chain):
             return view
+
         folder = self._directory.public / RESULTS / view.name
         files = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file())
         if files and view.digest not in self._tables:
@@ -495,19 +671,22 @@ class SiteService:
         )
 
     def _list_problems(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
-        version = self._state.federation.newest
-        card = version.find_card(self._state.key)
-        if self._link.problem is not None:
-            yield f"The site cannot reach the board: {self._link.problem}"
-        elif self._presence.problem is not None:
-            yield f"The site cannot exchange heartbeats, so it appears offline: {self._presence.problem}"
+        links = self._links
+        if links.board.problem is not None:
+            yield f"The site cannot reach the board: {links.board.problem}"
+        elif links.presence.problem is not None:
+            yield f"The site cannot exchange heartbeats, so it appears offline: {links.presence.problem}"
         yield from self._runner.list_refusals()
-        yield from self.connections.list_warnings()
+        yield from links.monitor.list_warnings()
+
         if problem := find_unknown_consent(self._state, board):
             yield f"The site consents to nothing, because {problem}."
         elif has_forgotten(self._state, board):
             yield "The board has consents that the site has forgotten; a steward must run: flobc site restore-account"
         yield from self._list_waits_for_steward(site, board, now_s)
+
+        version = self._state.federation.newest
+        card = version.find_card(self._state.key)
         if card is None:
             yield f"The site is not a member of {version.name}; a member adds its card with: flobc federation change"
             return
@@ -518,19 +697,23 @@ class SiteService:
 
     def _list_waits_for_steward(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
         for name, dataset in self._policy.datasets.items():
-            for member, study in list_pauses(self._state, name).items() if dataset.approve else ():
-                yield _describe_pause(name, member, study)
+            if dataset.approve:
+                for member, study in list_pauses(self._state, name).items():
+                    yield _describe_pause(name, member, study)
+
         for item in list_blocking(site, self._state, board, now_s):
             yield (
                 f"The study {item.name} has held a slot for over a day, and another member's study waits; raise slots "
                 f"in site.yaml, or leave it with: flobc study decline {item.name} --reason TEXT"
             )
+
         for item in self._state.participations:
             if self._has_other_data(site, item):
                 yield (
                     f"The study {item.name} waits, because the data set {item.dataset} has changed since the site "
                     f"consented; restore it, or accept the new data with: flobc study approve {item.name}"
                 )
+
         for waiting in list_unanswered(self._state, board, now_s):
             if has_used_quota(self._state, waiting, now_s):
                 yield f"{waiting.proposal.name} needs a steward, because {waiting.proposer} has used its week's quota."
@@ -539,7 +722,7 @@ class SiteService:
         if overview == self._overview:
             return
         self._write(overview)
-        self._meter.set("flobc_ready", overview.has_board and self._link.problem is None)
+        self._meter.set("flobc_ready", overview.has_board and self._links.board.problem is None)
         set_metrics(self._meter, overview)
 
     def _write(self, overview: Overview) -> None:
@@ -549,31 +732,41 @@ class SiteService:
     def _log_news(self) -> None:
         """Log each problem, and each change of a study, once."""
         news = dict.fromkeys(self._problems, logging.WARNING)
-        overview = self._overview
-        if overview is not None:
-            news |= dict.fromkeys(overview.problems, logging.WARNING)
-            if overview.has_board:
-                news[f"{overview.name} has read the board of {overview.federation.newest.name}"] = logging.INFO
-            news |= {
-                f"the board has {defect} records, which are ignored": logging.WARNING for defect in overview.ignored
-            }
-            for name in overview.list_offline(overview.members):
-                news[f"the member {name} is offline"] = logging.WARNING
-            for other in overview.other_versions:
-                news[f"the site takes no part in the study {other.name}, because {other}"] = logging.INFO
-            for view in overview.studies:
-                own = view.sites.get(overview.name)
-                part = f"; here {own}" if own else ""
-                news[f"the study {view.name} of {view.proposer}: {view.stage}{part}"] = logging.INFO
-                findings = [item.sentence for item in view.check.findings] if view.check else []
-                for problem in (*findings, *view.ignored, *(view.progress.problems if view.progress else ())):
-                    news[f"the study {view.name}: {problem}"] = logging.WARNING
+        if self._overview is not None:
+            news.update(_list_news(self._overview))
+
         for message in news.keys() - self._logged:
             logger.log(news[message], "%s", message)
         self._logged = set(news)
 
 
-def _without_rules(policy: SitePolicy, names: dict[str, str]) -> SitePolicy:
+def _list_news(overview: Overview) -> Iterator[tuple[str, int]]:
+    """Yield all that the log says about an overview: each message with its level."""
+    for problem in overview.problems:
+        yield problem, logging.WARNING
+
+    if overview.has_board:
+        yield f"{overview.name} has read the board of {overview.federation.newest.name}", logging.INFO
+    for defect in overview.ignored:
+        yield f"the board has {defect} records, which are ignored", logging.WARNING
+    for name in overview.list_offline(overview.members):
+        yield f"the member {name} is offline", logging.WARNING
+
+    for other in overview.other_versions:
+        yield f"the site takes no part in the study {other.name}, because {other}", logging.INFO
+    for view in overview.studies:
+        own = view.sites.get(overview.name)
+        part = f"; here {own}" if own else ""
+        yield f"the study {view.name} of {view.proposer}: {view.stage}{part}", logging.INFO
+
+        findings = [item.sentence for item in view.check.findings] if view.check else []
+        node_problems = view.progress.problems if view.progress else ()
+        for problem in (*findings, *view.ignored, *node_problems):
+            yield f"the study {view.name}: {problem}", logging.WARNING
+
+
+def _without_rules(policy: SitePolicy, names: Iterable[str]) -> SitePolicy:
+    """Return the policy without standing consent for these data sets."""
     datasets = {name: policy.datasets[name].model_copy(update={"approve": ()}) for name in names}
     return policy.model_copy(update={"datasets": policy.datasets | datasets})
 
@@ -591,56 +784,6 @@ def exiting_on_error() -> Iterator[None]:
 def _read_decisions(inbox: Inbox) -> Iterator[bytes]:
     with suppress(FlobcError, OSError):  # the site's steps report this
         yield from inbox.read_all("decisions").values()
-
-
-def run_site(
-    directory: SiteDirectory,
-    federation: FederationFile,
-    federation_id: bytes,
-    runner: Runner,
-    inbox: Inbox,
-    metrics_address: str = "",
-) -> None:
-    """Run a site until SIGTERM or SIGINT. Call this in the main thread.
-
-    **Raises** UsageError if the federation is not the expected one, or if the site already runs. **Raises**
-    VersionError, before anything is changed, if this release cannot take over the site.
-    """
-    with explaining("The federation file cannot be used", "compare the id with the founder's"):
-        validate_federation(federation, federation_id)
-    keys = directory.load_secrets()
-    with lock_directory(directory.root), mark_running(directory.root), closing(Metrics()) as metrics:
-        state = directory.load_state(keys.identity.public_key, federation)
-        require_no_old_study(state, _read_decisions(inbox))
-        newest = state.federation
-        kafka = find_kafka_access(newest, keys.name, directory.root)
-
-        def on_throttle(pause_s: float) -> None:  # the links connect only when they are started, after the service
-            service.connections.on_throttle(pause_s)
-
-        settings = replace(kafka.build_kafka(f"site-{keys.name}"), on_throttle=on_throttle)
-        link = BoardLink(partial(open_board, settings, federation_id), federation)
-        presence = PresenceLink(partial(open_heartbeats, settings, federation_id), keys.identity, newest)
-        service = SiteService(directory, federation, kafka, (link, presence, runner, inbox), metrics)
-        set_up_logging("INFO")
-        if metrics_address:
-            logger.info("serving metrics on %s", metrics.serve(metrics_address))
-        signals: list[int] = []
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda received, _: signals.append(received))
-        link.start()
-        presence.start()
-        try:
-            while not signals and link.is_alive and presence.is_alive:
-                link.news.clear()
-                service.step(int(time.time()))
-                link.news.wait(_STEP_S)
-        finally:
-            service.stop()
-            link.stop()
-            presence.stop()
-    if not signals:
-        raise FlobcError("A Kafka reader has died, so the site ends; start it again.")
 
 
 def _describe_pause(dataset: str, member: str, study: str) -> str:

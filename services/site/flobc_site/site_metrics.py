@@ -11,6 +11,7 @@ def set_metrics(meter: Meter, overview: Overview) -> None:
     meter.set("flobc_site_problems", len(overview.problems))
     for defect, count in overview.ignored.items():
         meter.set("flobc_site_ignored_records", count, defect=defect)
+
     meter.clear("flobc_site_studies")
     meter.clear("flobc_site_study_condition")
     for view in overview.studies:
@@ -18,6 +19,7 @@ def set_metrics(meter: Meter, overview: Overview) -> None:
             meter.add("flobc_site_studies", state=answer.state)
             for condition in _list_conditions(view, answer.state):
                 meter.set("flobc_site_study_condition", 1, study=view.series or view.name, condition=condition)
+
     meter.clear("flobc_site_epsilon")
     meter.clear("flobc_site_budget_spent_ratio")
     for name, dataset in overview.datasets.items():
@@ -26,6 +28,7 @@ def set_metrics(meter: Meter, overview: Overview) -> None:
         if dataset.budget is not None:
             share = 1 if dataset.spent is None else dataset.spent / dataset.budget
             meter.set("flobc_site_budget_spent_ratio", share, dataset=name)
+
     meter.clear("flobc_site_member_online")
     for name, member in overview.members.items():
         if member.state != "unknown":

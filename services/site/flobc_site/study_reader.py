@@ -26,11 +26,11 @@ class StudyReader(RemoteReader):
         self.secrets = StoredSecrets([validator / "secrets"], get_chain_id(genesis))
 
     def payload(self, update: bytes) -> Payload | None:
-        """Return a stored update, or None. One that a power failure has damaged is missing, and no wrong model."""
+        """Return a stored update, or None. A damaged one counts as missing, not as proof of a wrong model."""
         payload = get_if_intact(self._payloads.get, update)
         return payload if payload is not None and is_genuine(payload) else None
 
     def model(self, digest: bytes) -> Vector | None:
-        """Return a model from the ledger or the validator, or None. **Shapes**: (D,)."""
+        """Return a model of shape (D,) from the ledger or the validator, or None."""
         model = super().model(digest)
         return get_if_intact(self._models.get, digest) if model is None else model

@@ -1,6 +1,6 @@
 """Runs the nodes of one study at one site, inside the study's sandbox or pod.
 
-**Theory of operation.** The supervisor starts a Redis, a ledger, a trainer and perhaps a validator, in the same way as
+Theory of operation: the supervisor starts a Redis, a ledger, a trainer and perhaps a validator, in the same way as
 ``flobc up``. It watches the ledger, and reports what it sees in a file. At the last block, it stops the trainer, and
 exports and measures the best model, which needs the task's code. A site that only measures has no node but the ledger.
 A validator's site also recomputes all models. The other nodes keep serving slower sites until the site stops the
@@ -72,7 +72,7 @@ from flobc_site.job import TRAIN, VALIDATION, Job, describe_failure
 from flobc_site.on_demand import OnDemandServer
 from flobc_site.study_reader import StudyReader
 
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _REVIEW_S = 10.0
 """The pause between two searches for notices, each of which reads several blocks."""
 _LONGEST_REST_S = 300.0
@@ -88,44 +88,67 @@ logger = logging.getLogger("flobc.supervisor")
 
 
 class Supervisor:
-    """The nodes of the study in the folders ``given`` and ``work``, with the data sets in ``data``."""
+    """The nodes of one study. Building it sets this process's variables, which the nodes inherit.
 
-    def __init__(self, given: Path, work: Path, data: Path) -> None:
-        self._given = given
+    Args:
+        inputs: The folder that the site has written, and that the study can only read.
+        work: The folder for the nodes' data and logs, the progress and the result.
+        data: The folder with the data sets.
+    """
+
+    def __init__(self, inputs: Path, work: Path, data: Path) -> None:
+        self._inputs = inputs
         self._work = work
-        self._job = Job(given, data)
-        self._has_result = (work / RESULT).exists()
-        self._plan = Plan.model_validate_json((given / PLAN).read_bytes())
-        files = given / "files"
+        self._job = Job(inputs, data)
+        self._plan = Plan.model_validate_json((inputs / PLAN).read_bytes())
+        files = inputs / "files"
         self._study = read_proof(decode_document(StudyProof, (files / "study").read_bytes(), "study"))
         self._tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
+
+        self._has_result = (work / RESULT).exists()
         self._progress = Progress(ledger=_choose_address("ledger"))
-        self._roles = ["ledger", *(["validator"] if self._plan.listen else [])]
+        self._roles = ["ledger", "validator"] if self._plan.listen else ["ledger"]
         self._recomputes = bool(self._plan.listen) and is_recomputed(self._study.proposed.proposal)
+
         self._annotations = build_annotations(self._study)
         self._watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
         self._notices: list[str] = []
-        self._reviewed_s = self._advanced_s = time.monotonic()
-        self._read_log_s = self._advanced_s
+
+        now_s = time.monotonic()
+        self._advanced_s = now_s
+        self._reviewed_s = now_s
+        self._read_log_s = now_s
         self._rest_s = _REVIEW_S / 2
+
         os.environ.update(self._plan.environment)
         os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in files.iterdir()})
         os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
 
     def start(self) -> Launch | None:
-        """Start Redis and the nodes. In each fork, return the node that it must become. **Raises** FlobcError."""
+        """Start Redis and the nodes.
+
+        Returns:
+            In each fork, the node that it must become. In the supervisor, None.
+
+        Raises:
+            FlobcError: If the data set has changed, or a process cannot start.
+        """
         if not self._has_result:
             self._require_data()
             write_atomically(self._work / _USED_DATA / self._plan.data, [])
+
         for name in NODES:
             (self._work / name).mkdir(exist_ok=True)
         if "FLOBC_REDIS" not in os.environ:
             # Without a sandbox, other studies share the machine's network.
-            os.environ["FLOBC_REDIS_PASSWORD"] = password = secrets.token_hex()
+            password = secrets.token_hex()
+            os.environ["FLOBC_REDIS_PASSWORD"] = password
             os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis", password=password).address
+
         if self._job.plan.trains and not self._has_result:
             self._roles.append("trainer")
-        return fork_services(os.getppid(), [self._build_launch(role) for role in self._roles], self._study.genesis)
+        launches = [self._build_launch(role) for role in self._roles]
+        return fork_services(os.getppid(), launches, self._study.genesis)
 
     def fail(self, error: Exception) -> int:
         """Report why the supervisor ends, and return its exit code."""
@@ -139,11 +162,12 @@ class Supervisor:
         try:
             if has_extra("explorer"):
                 self._report(explorer=explorer.listen(_choose_address("explorer")))
+
             with closing(watch_ledgers([str(self._progress.ledger)], self._tls, self._study.genesis, ASKING)) as reader:
-                while not stopping.wait(_LOOK_S):
+                while not stopping.wait(_POLL_S):
                     self._require_nodes()
                     with suppress(TransientError):  # the ledger is starting, or waits for Kafka
-                        self._look(reader)
+                        self._poll(reader)
                     self._report(problems=self._list_problems(), is_stalled=self._is_stalled())
         except Exception as error:  # the export runs the task's own code
             return self.fail(error)
@@ -163,21 +187,23 @@ class Supervisor:
             "ROUNDS": plan.rounds,
             "METRICS": _find_forwarded(f"{role} metrics") or _choose_metrics(role),
         }
+
         if role in ("trainer", "validator"):
-            settings |= {"KEY": self._given / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
+            settings |= {"KEY": self._inputs / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
             data = self._job.find_data(TRAIN if role == "trainer" else VALIDATION)
             settings |= {"DATA_SETS": data, "DP_EPSILON": plan.dp_epsilon or 0}
         if role == "validator":
             settings["KEEP_PAYLOADS"] = self._recomputes
             settings["VALIDATOR_PARTITION"] = "shared"  # all of the site's data, which its check has counted
         if self._study.proposed.proposal.start is not None:
-            settings["INITIAL_MODEL"] = self._given / MODELS
+            settings["INITIAL_MODEL"] = self._inputs / MODELS
+
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
         environment |= self._job.plan.choose_hardware(role)
         return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
 
     def _require_data(self) -> None:
-        """Check that the data set is the one to which the site has consented (STUDY-18). **Raises** FlobcError."""
+        """Raise FlobcError unless the data set is the one to which the site has consented (STUDY-18)."""
         if self._job.hash_data() != self._plan.data:
             self._report(has_other_data=True)
             raise FlobcError(f"The data set {self._plan.dataset} has changed.")
@@ -187,31 +213,43 @@ class Supervisor:
             if get_node(self._work, role).pid is None:
                 raise FlobcError(f"The {role} ended: {self._read_last_message(role) or 'its log says nothing.'}")
 
-    def _look(self, reader: ChainReader) -> None:
+    def _poll(self, reader: ChainReader) -> None:
+        """Report the ledger's height, and export the model once the training is over."""
         height = reader.read_height()
         now_s = time.monotonic()
         if height != self._progress.height:
             self._advanced_s = now_s
             self._report(height=height)
+
         if height >= self._plan.rounds and not self._has_result:
             self._export()
         elif height and now_s > self._reviewed_s + _REVIEW_S:
             self._reviewed_s = now_s
-            if not self._has_result:
-                self._require_data()
-            with closing(reader.reopen()) as chain:
-                self._watch.catch_up(chain.light_client, chain.block, chain.height)
-                notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
-            self._notices = list_sentences(notices, self._annotations)
-            self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
-            if not self._has_result and self._has_ended_early():
-                self._export()
+            self._review(reader)
+
+    def _review(self, reader: ChainReader) -> None:
+        """Do the slower checks: of the data set, for notices in the new blocks, and for an early end."""
+        if not self._has_result:
+            self._require_data()
+
+        with closing(reader.reopen()) as chain:
+            self._watch.catch_up(chain.light_client, chain.block, chain.height)
+            notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
+        self._notices = list_sentences(notices, self._annotations)
+        self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
+
+        if not self._has_result and self._has_ended_early():
+            self._export()
 
     def _has_ended_early(self) -> bool:
-        """Only scripts finish. The proof needs the whole log, so read it only if blocks stop, and with a backoff."""
+        """Return whether the study's scripts have finished before its last round.
+
+        The proof needs the whole log, so it is read only if blocks stop, and with a backoff.
+        """
         is_resting = time.monotonic() > max(self._advanced_s, self._read_log_s) + self._rest_s
         if not (is_resting and self._study.genesis.task.startswith(f"{SCRIPT}:")):
             return False
+
         self._read_log_s = time.monotonic()
         self._rest_s = min(2 * self._rest_s, _LONGEST_REST_S)
         with closing(self._open_chain()) as reader:
@@ -231,11 +269,13 @@ class Supervisor:
     def _list_problems(self) -> tuple[str, ...]:
         if self._has_result:
             return ()
+
         problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
         # The site itself reports its certificates.
         warnings = [read_health_issues(self._work / role, connection_monitor.FILE_NAME) for role in self._roles]
         if any(connection_monitor.describe_throttling() in lines for lines in warnings):
             problems.append(connection_monitor.describe_throttling("the study's nodes"))
+
         if self._is_stalled():
             problems.append(f"There has been no new block for more than {self._quiet_s:.0f} s.")
             messages = {role: self._read_last_message(role) for role in self._roles}
@@ -246,7 +286,10 @@ class Supervisor:
         """Return the last warning or error in a node's log."""
         with get_node(self._work, role).log.open("rb") as file:
             file.seek(max(0, os.fstat(file.fileno()).st_size - _LOG_TAIL_BYTES))
-            lines = file.read().decode(errors="replace").splitlines()[file.tell() > _LOG_TAIL_BYTES :]
+            lines = file.read().decode(errors="replace").splitlines()
+            if file.tell() > _LOG_TAIL_BYTES:  # the first line may be incomplete
+                lines = lines[1:]
+
         for line in reversed(lines):
             try:
                 record = json.loads(line)
@@ -261,6 +304,7 @@ class Supervisor:
         self._roles = [role for role in self._roles if role != "trainer"]
         stop_processes([get_node(self._work, "trainer")])
         self._require_data()
+
         folder = self._work / "export"
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
@@ -274,6 +318,8 @@ class Supervisor:
                     measured = measured.model_copy(update={"recomputed": self._recompute(reader)})
         except TransientError as error:
             raise FlobcError(f"The model cannot be exported: {error}") from error
+
+        # The result comes last, because the site reads the measurement as soon as the result exists.
         write_atomically(self._work / MEASUREMENT, [measured.model_dump_json().encode()])
         self._require_data()
         with replace_atomically(self._work / RESULT) as file, zipfile.ZipFile(file, "w") as archive:
@@ -283,7 +329,7 @@ class Supervisor:
         self._has_result = True
 
     def _recompute(self, reader: ChainReader) -> int:
-        """Return how many models follow from the stored updates (STUDY-23). **Raises** VerificationError."""
+        """Return how many models follow from the stored updates (STUDY-23), or raise VerificationError."""
         try:
             report = verify_chain(reader, full=True)
         except VerificationError as error:
@@ -291,6 +337,7 @@ class Supervisor:
             raise
         for warning in report.warnings:
             logger.warning("%s", warning)
+
         if self._study.proposed.proposal.keep_updates:
             try:
                 export_chain(reader, self._work / KEPT_UPDATES, readable=True, force=True)
@@ -299,7 +346,7 @@ class Supervisor:
         return len(report.recomputed)
 
     def _measure(self, model: Vector) -> SiteMeasurement:
-        """Return the site's figures. A failure leaves a gap in the results, but does not cost the site its model."""
+        """Return the site's statistics. A failure leaves a gap in the results, but the site still gets its model."""
         has_changed_data = len(list((self._work / _USED_DATA).glob("[!.]*"))) > 1
         try:
             return SiteMeasurement(figures=self._job.measure(model), has_changed_data=has_changed_data)
@@ -327,7 +374,11 @@ def _choose_address(role: str) -> str:
 def _choose_metrics(role: str) -> str:
     """Return where a node serves its metrics: on consecutive ports from that of ``FLOBC_METRICS``, or nowhere."""
     host, _, port = os.environ.get("FLOBC_METRICS", "").rpartition(":")
-    return f"{host}:{int(port) and int(port) + METRICS_ROLES.index(role)}" if port and role in METRICS_ROLES else ""
+    if not port or role not in METRICS_ROLES:
+        return ""
+    if int(port) == 0:  # any free port
+        return f"{host}:0"
+    return f"{host}:{int(port) + METRICS_ROLES.index(role)}"
 
 
 def _await_stop(stopping: threading.Event) -> None:
@@ -339,15 +390,19 @@ def _await_stop(stopping: threading.Event) -> None:
         os.read(descriptor, 1)
         stopping.set()
 
-    for descriptor in (signalled, *([0] if stat.S_ISFIFO(os.fstat(0).st_mode) else [])):
+    descriptors = [signalled]
+    if stat.S_ISFIFO(os.fstat(0).st_mode):
+        descriptors.append(0)
+    for descriptor in descriptors:
         threading.Thread(target=wait, args=(descriptor,), daemon=True).start()
 
 
 def main() -> int:
     """Run the study in the folders that the command line names."""
     set_up_logging("INFO")
-    given, work, data = map(Path, sys.argv[1:])
-    supervisor = Supervisor(given, work, data)
+    inputs, work, data = map(Path, sys.argv[1:])
+    supervisor = Supervisor(inputs, work, data)
+
     try:
         node = supervisor.start()  # before any thread starts, which would rule out forks
     except (FlobcError, OSError) as error:
@@ -356,6 +411,7 @@ def main() -> int:
         del sys.argv[1:]
         become(node)
         return 0
+
     stopping = threading.Event()
     _await_stop(stopping)
     return supervisor.run(stopping)

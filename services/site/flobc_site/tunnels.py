@@ -39,12 +39,17 @@ class Tunnels:
         self.serve(listener, lambda client: self.join(client, connect()))
 
     def join(self, client: socket.socket, server: socket.socket) -> None:
-        """Copy bytes both ways until one side ends, and close both (RFC 9110, 9.3.6). **Raises** OSError."""
+        """Copy bytes both ways until one side ends, and close both (RFC 9110, 9.3.6).
+
+        Raises:
+            OSError: If a socket is already closed, or ``close`` was called.
+        """
         with server, self._holding(client), self._holding(server):
             for side in (client, server):
                 side.settimeout(None)
                 side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 side.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
             back = threading.Thread(target=_copy, args=(server, client), name="flobc-tunnel", daemon=True)
             back.start()
             _copy(client, server)
