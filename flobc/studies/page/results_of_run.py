@@ -30,7 +30,14 @@ _UNSIGNED = "One process measured all sites, so no site has signed these figures
 def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     """Return the results of the model that a study would deliver, as each site would release them.
 
-    **Raises** UsageError if the data has no sites or too many; NotFoundError if that model was deleted.
+    Args:
+        run: A finished run whose data names the site of each example.
+        title: The page's title.
+        with_alone: Whether to compare the model with those that the sites have trained alone.
+
+    Raises:
+        UsageError: If the data has no sites, or too many.
+        NotFoundError: If that model was deleted.
     """
     splits = run.splits
     if splits is None or splits.groups is None or splits.test_groups is None:
@@ -38,10 +45,12 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
     names = np.union1d(splits.groups, splits.test_groups).tolist()
     if len(names) > MOST_SITES:
         raise UsageError(f"The data has {len(names)} sites, but a page holds at most {MOST_SITES}.")
+
     task = run.prepared.task
     reader = run.open_chain()
     height = choose_height(reader)
     vector = read_model(reader, height)
+
     encoding, origin = read_origin(task)
     table = origin if isinstance(origin, TableRows) else None
     exact = None if table is None else read_encoding(encoding, "The task")
@@ -52,33 +61,46 @@ def measure_run(run: RunResult, title: str, *, with_alone: bool) -> Results:
         *describe_split(reader.genesis, exact),
         *training,
     )
+
     schema, notes = _derive_schema(encoding, table)
+    if "start_from=" in reader.genesis.task:
+        notes.append("If the earlier model was trained on these test patients, the figures are too good.")
+
     sites = []
     for name in names:
-        data = SiteData(splits, encoding, origin, name)
-        figures = data.measure(
-            task, vector, "test", FEWEST_PERSONS, run.vectors_alone.get(name) if with_alone else None
-        )
+        alone = run.vectors_alone.get(name) if with_alone else None
+        figures = SiteData(splits, encoding, origin, name).measure(task, vector, "test", FEWEST_PERSONS, alone)
         released = release(figures, FEWEST_PERSONS, schema)
         is_external = not (figures.flow.train or figures.flow.validation)
         sites.append(SiteResult(name, released, is_external=is_external, remarks=remarks.get(name, ())))
     if table is not None and table.groups is not None:
         sites += [SiteResult(name, None, "no eligible patient") for name in np.setdiff1d(table.groups, names).tolist()]
-    if "start_from=" in reader.genesis.task:
-        notes.append("If the earlier model was trained on these test patients, the figures are too good.")
-    provenance = (("chain", run.state.chain.hex()), ("model", f"height {height}"), ("signatures", _UNSIGNED))
-    return Results(title, "", "training", tuple(sites), methods, tuple(notes), provenance)
+
+    return Results(
+        title=title,
+        purpose="",
+        kind="training",
+        sites=tuple(sites),
+        methods=methods,
+        notes=tuple(notes),
+        provenance=(("chain", run.state.chain.hex()), ("model", f"height {height}"), ("signatures", _UNSIGNED)),
+    )
 
 
 def _derive_schema(encoding: Mapping[str, Any], table: TableRows | None) -> tuple[bytes, list[str]]:
-    """Return the schema that a study would publish, and a note if it lacks columns. A run's own names rare values."""
+    """Return the schema that a study would publish, and a note if it lacks columns.
+
+    The run's own schema will not do, because it names rare values.
+    """
     if table is None:
         return b"", []
+
     exact = read_encoding(encoding, "The task")
     try:
         public, _ = protect_encoding(exact, table.whole.select(np.concatenate(table.parts).tolist()))
     except DataError:
         return b"", ["Table 1 names no columns and classes, because too few patients share them."]
+
     hidden = ", ".join(name for name in exact.inputs if name not in public.inputs)
     notes = [f"Table 1 lacks these columns, in which too few patients differ: {hidden}."] if hidden else []
     return json.dumps(public.to_json()).encode(), notes

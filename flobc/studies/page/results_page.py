@@ -36,7 +36,8 @@ FILES = (PAGE, *(f"{TABLES}/{name}.csv" for name in _SHEETS))
 def render_results(results: Results) -> dict[str, bytes]:
     """Return ``results.html`` and ``tables/*.csv`` by their paths. Equal results give equal bytes.
 
-    **Raises** MissingExtraError.
+    Raises:
+        MissingExtraError: If the extra ``results`` is not installed.
     """
     require_extras("results")
     import jinja2  # noqa: PLC0415 - see the module's docstring
@@ -48,9 +49,11 @@ def render_results(results: Results) -> dict[str, bytes]:
     summary = PerformanceSummary(results)
     tables = build_tables(summary)
     plots = draw_plots(summary) if summary.measured else {}
+
     environment = jinja2.Environment(autoescape=True, undefined=jinja2.StrictUndefined, trim_blocks=True)
     environment.filters |= {"interval": show_interval, "capitalise": capitalise}
-    page = environment.from_string(files(__package__).joinpath("results.html.jinja").read_text("utf-8")).render(
+    template = environment.from_string(files(__package__).joinpath("results.html.jinja").read_text("utf-8"))
+    page = template.render(
         results=results,
         summary=summary,
         tables=tables,
@@ -58,18 +61,28 @@ def render_results(results: Results) -> dict[str, bytes]:
         plots={name: base64.b64encode(plot).decode() for name, plot in plots.items()},
         most_panels=MOST_PANELS,
     )
+
     sheets = {f"{TABLES}/{name}.csv": table.encode_csv() for name, table in tables.items()}
     return {PAGE: page.encode(errors="replace"), **sheets}
 
 
 def write_page(results: Results, folder: Path) -> None:
-    """Write the page and its tables. **Raises** MissingExtraError, OSError."""
+    """Write the page and its tables into a folder.
+
+    Raises:
+        MissingExtraError: If the extra ``results`` is not installed.
+        OSError: If a file cannot be written.
+    """
     for name, content in render_results(results).items():
         write_atomically(folder / name, [content], flush=False)
 
 
 def summarise_results(results: Results) -> list[tuple[str, str]]:
-    """Return the page's first sentences for a terminal, under different titles. **Raises** MissingExtraError."""
+    """Return the page's first sentences for a terminal, each with a title.
+
+    Raises:
+        MissingExtraError: If the extra ``results`` is not installed.
+    """
     require_extras("results")
     from flobc.studies.results.summary import PerformanceSummary  # noqa: PLC0415 - see the module's docstring
 
@@ -82,12 +95,14 @@ def summarise_results(results: Results) -> list[tuple[str, str]]:
 def check_results(results: Results, folder: Path) -> list[str]:
     """Check that the page and the tables in a folder are those of these results. Return what could not be checked.
 
-    **Raises** DataError if a file is missing or differs, or if there is a further table.
+    Raises:
+        DataError: If a file is missing or differs, or if there is a further table.
     """
     try:
         expected = render_results(results)
     except MissingExtraError as error:
         return [f"{PAGE} and its tables were not compared with the reports. {error}"]
+
     for name, content in expected.items():
         _require_content(folder / name, content)
     for path in sorted((folder / TABLES).glob("[!.]*.csv")):

@@ -53,7 +53,8 @@ _AXES = {
 def draw_plots(summary: PerformanceSummary) -> dict[str, bytes]:
     """Return the plots that the statistics allow, by name. Some site must have measured the model."""
     plots = {"forest": _Forest(summary).draw()}
-    if lines := [line for stratum in summary.strata for line in stratum.sites if list_points(line)]:
+    lines = [line for stratum in summary.strata for line in stratum.sites if list_points(line)]
+    if lines:
         plots["calibration"] = _draw_calibration(summary, lines[:MOST_PANELS])
     return plots
 
@@ -87,7 +88,8 @@ class _Scale:
     ends: tuple[float, float]
 
     def __call__(self, value: float) -> float:
-        (low, high), (start, end) = self.limits, self.ends
+        low, high = self.limits
+        start, end = self.ends
         return start + (value - low) / (high - low) * (end - start)
 
     @property
@@ -135,6 +137,7 @@ class _Drawing:
 
     def add_x_axis(self, scale: _Scale, y: float, title: str) -> None:
         self.connect(scale.ends, (y, y))
+
         ticks = scale.list_ticks()
         room = _CHARACTER * max(len(label) for _, label in ticks)
         labelled = -math.inf
@@ -143,6 +146,7 @@ class _Drawing:
             if round(x - labelled, 1) >= room:
                 self.write(x, y + _TICK + _FONT_SIZE, label, "middle")
                 labelled = x
+
         self.write(scale.middle, y + _AXIS - _FONT_SIZE, scale.add_factor(title), "middle")
 
     def add_y_axis(self, scale: _Scale, x: float, title: str) -> None:
@@ -171,6 +175,7 @@ class _Forest:
         self._y = _ROW / 2
         self._largest = max(each.patients for each in summary.measured)
         self._chance = CHANCE.get(summary.main)
+
         lines = [line for stratum in summary.strata for line in stratum.lines]
         estimates = [found for line in lines if (found := line.estimate(summary.main))]
         values = [end for each in estimates for end in _get_ends(each)]
@@ -182,8 +187,10 @@ class _Forest:
         title = _shorten(capitalise(self._summary.get_title(self._summary.main)), 2 * _LONGEST_LABEL)
         self._drawing.write(0, self._y, "Site", font_weight="bold")
         self._write_numbers(list(count_measured(self._summary, Line("", ()))), f"{title} (95 % CI)", "bold")
+
         for stratum in self._summary.strata:
             self._add_stratum(stratum)
+
         bottom = self._y + _ROW * 3 / 4
         if self._chance is not None:
             self._drawing.add_reference([self._scale(self._chance)] * 2, (_ROW, bottom))
@@ -191,8 +198,9 @@ class _Forest:
         return self._drawing.encode(bottom + _AXIS)
 
     def _write_numbers(self, counts: Sequence[str], estimate: str, weight: str) -> None:
-        for right, text in (*zip(_COUNTS, counts, strict=False), (_WIDTH - 2, estimate)):
+        for right, text in zip(_COUNTS, counts, strict=False):
             self._drawing.write(right, self._y, text, "end", font_weight=weight)
+        self._drawing.write(_WIDTH - 2, self._y, estimate, "end", font_weight=weight)
 
     def _add_stratum(self, stratum: Stratum) -> None:
         self._y += _ROW * 5 / 4
@@ -205,19 +213,24 @@ class _Forest:
             self._drawing.write(_INDENT, self._y, f"Heterogeneity: I² = {100 * fit.i_squared:.0f} %", fill=_GREY)
 
     def _add_line(self, line: Line, *, is_counted: bool) -> None:
-        drawing, y = self._drawing, self._y
+        drawing = self._drawing
+        y = self._y
         weight = "bold" if line.is_pooled else "normal"
         drawing.write(_INDENT, y, _shorten_name(line), font_weight=weight)
-        if (found := line.estimate(self._summary.main)) is None:
+
+        estimate = line.estimate(self._summary.main)
+        if estimate is None:
             drawing.write(_WIDTH - 2, y, _shorten(line.gap, 3 * _LONGEST_LABEL), "end", fill=_GREY, font_style="italic")
             return
-        self._write_numbers(list(count_measured(self._summary, line).values()), show_interval(found), weight)
-        low, high = map(self._scale, _get_ends(found))
-        x = self._scale(found.value)
+        self._write_numbers(list(count_measured(self._summary, line).values()), show_interval(estimate), weight)
+
+        low, high = map(self._scale, _get_ends(estimate))
+        x = self._scale(estimate.value)
         if line.is_pooled:
             corners = ((low, y), (x, y - _ROW / 3), (high, y), (x, y + _ROW / 3))
             drawing.add("polygon", points=" ".join(f"{a:.1f},{b:.1f}" for a, b in corners), stroke="black")
             return
+
         side = max(2.5, _ROW / 2 * math.sqrt(line.patients / self._largest))  # the area shows the site's weight
         drawing.connect((low, high), (y, y), _BLUE, stroke_width="1")
         fill = _BLUE if is_counted else "white"
@@ -227,9 +240,14 @@ class _Forest:
 def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> bytes:
     columns = 2 if len(lines) == 4 else min(3, len(lines))
     points = [list_points(line) for line in lines]
-    values = [value for site in points for _, predicted, seen in site for value in (predicted, *_get_ends(seen))]
+
+    values = []
+    for site in points:
+        for _, predicted, observed in site:
+            values += [predicted, *_get_ends(observed)]
     limits = _find_limits(values if summary.kind == "number" else [0, *values])
     x_title, y_title = _AXES.get(summary.kind, ("Mean prediction", "Mean outcome"))
+
     drawing = _Drawing()
     for place, (line, site) in enumerate(zip(lines, points, strict=True)):
         row, column = divmod(place, columns)
@@ -237,11 +255,13 @@ def _draw_calibration(summary: PerformanceSummary, lines: Sequence[Line]) -> byt
         top = row * _PANEL + _PANEL_MARGINS[1]
         across = _Scale(limits, (left, left + _PANEL_SIDE))
         up = _Scale(limits, (top + _PANEL_SIDE, top))
+
         drawing.write(across.middle, top - _FONT_SIZE, _shorten_name(line), "middle", font_weight="bold")
         drawing.add_x_axis(across, top + _PANEL_SIDE, x_title)
         drawing.add_y_axis(up, left, "" if column else y_title)
         drawing.add_reference(across.ends, up.ends)
-        for _, predicted, seen in site:
-            drawing.connect([across(predicted)] * 2, [up(end) for end in _get_ends(seen)], _BLUE)
-            drawing.add("circle", cx=across(predicted), cy=up(seen.value), r=2, fill=_BLUE)
+
+        for _, predicted, observed in site:
+            drawing.connect([across(predicted)] * 2, [up(end) for end in _get_ends(observed)], _BLUE)
+            drawing.add("circle", cx=across(predicted), cy=up(observed.value), r=2, fill=_BLUE)
     return drawing.encode(math.ceil(len(lines) / columns) * _PANEL)

@@ -40,10 +40,17 @@ _FEW_VALUES = 4
 
 @dataclass(frozen=True, eq=False)
 class Cohort:
-    """The patient of each example for training, validation and test, and the numbers of excluded patients.
+    """Which patient each example belongs to, and how many patients are excluded.
 
-    For a table, ``first_rows`` has the first row of each patient. A whole table also has the ``buckets`` of these
-    patients, and the ``criteria``, ``split_by`` and ``flow_sketches`` of ``SketchedFigures``.
+    Attributes:
+        persons: For training, validation and test, the patient of each example.
+        ineligible: The number of patients who fail a criterion.
+        without_outcome: The number of eligible patients without an outcome.
+        first_rows: For a table, the first row of each included patient.
+        buckets: For a whole table, the bucket of each of these patients.
+        criteria: For a whole table, as in ``SketchedFigures``.
+        split_by: For a whole table, as in ``SketchedFigures``.
+        flow_sketches: For a whole table, as in ``SketchedFigures``.
     """
 
     persons: tuple[Indices, ...]
@@ -56,13 +63,15 @@ class Cohort:
     flow_sketches: str = ""
 
     def add_sketches(self, figures: SiteFigures, encoding: TableEncoding, classes: Indices | None) -> SiteFigures:
-        """Return the statistics with their sketches, if any. **Shapes**: ``classes`` of all examples, (N,)."""
+        """Return the statistics with their sketches, if any. ``classes`` are those of all examples, (N,)."""
         if self.buckets is None or self.first_rows is None:
             return figures
+
         inputs = {shorten_name(column.name): column for column in encoding.columns if column.width}
         cells = [(each, find_cells(inputs[each.name], self.first_rows)) for each in figures.columns]
         if figures.outcome is not None and classes is not None:
             cells.append((figures.outcome, find_classes(classes, np.concatenate(self.persons))))
+
         return SketchedFigures(
             **dict(figures),
             criteria=self.criteria,
@@ -97,9 +106,12 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     is_own = np.ones(len(rows.whole), dtype=bool) if site is None else np.asarray(rows.groups == site)
     parts = [part[is_own[part]] for part in rows.parts]
     used = np.sort(np.concatenate(parts))
-    persons = identify_persons(rows.whole, Persons(rows.whole.select(used.tolist()), encoding).column)
+
+    person_column = Persons(rows.whole.select(used.tolist()), encoding).column
+    persons = identify_persons(rows.whole, person_column)
     eligible = count_persons(persons[rows.eligible[is_own[rows.eligible]]])
     firsts = used[np.unique(persons[used], return_index=True)[1]]
+
     cohort = Cohort(
         tuple(persons[part] for part in parts),
         ineligible=count_persons(persons[is_own]) - eligible,
@@ -108,20 +120,24 @@ def find_table_cohort(rows: TableRows, encoding: TableEncoding, site: str | None
     )
     if site is not None:  # a run publishes nothing
         return cohort
+
+    # Each patient's step in the flow. If a column divides the included patients, each part is a step of its own.
     buckets = assign_buckets(rows.whole, persons)
     ineligible, without_outcome, included = range(3)
     steps = np.full(len(buckets), ineligible)
     steps[persons[rows.eligible]] = without_outcome
     for place, part in enumerate(parts if rows.split_by else [used]):
         steps[persons[part]] = included + place
+
     outcome = filter(None, (encoding.label.column, encoding.time))
     criteria = {column.name for column in outcome if mark_declared_missing(column, rows.whole).any()}
     criteria |= {parse_criterion(each)[0] for each in rows.where}
+
     return replace(
         cohort,
         buckets=buckets[persons[firsts]],
         criteria=tuple(sorted(map(shorten_name, criteria))),
-        split_by=rows.split_by and shorten_name(rows.split_by),
+        split_by=shorten_name(rows.split_by) if rows.split_by else "",
         flow_sketches=sketch_sets(buckets, steps, steps.max() + 1),
     )
 
@@ -131,8 +147,9 @@ def find_example_cohort(parts: Sequence[Examples], chosen: Sequence[Indices]) ->
     persons = []
     start = 0
     for part, rows in zip(parts, chosen, strict=True):
-        is_repeated = isinstance(part, RepeatedExamples)
-        own = np.unique(np.asarray(part.features)[rows], axis=0, return_inverse=True)[1] if is_repeated else rows
+        own = rows
+        if isinstance(part, RepeatedExamples):
+            _, own = np.unique(np.asarray(part.features)[rows], axis=0, return_inverse=True)
         persons.append(start + own)
         start += len(part)
     return Cohort(tuple(persons))
@@ -147,10 +164,15 @@ def describe_columns(table: Table, encoding: TableEncoding, min_patients: int) -
 
 
 def describe_column(column: Column, table: Table, min_patients: int) -> Characteristic:
-    """Describe one column of a table with one row per patient. **Raises** DataError if a cell does not fit it."""
+    """Describe one column of a table with one row per patient.
+
+    Raises:
+        DataError: If a cell does not fit the column's kind.
+    """
     if column.kind != "category":
         kind: Literal["number", "date"] = "date" if column.kind == "date" else "number"
         return describe_numbers(column.name, read_numbers(column, table), min_patients, kind)
+
     values = _list_values(column)
     *counts, other, missing = np.bincount(find_cells(column, table), minlength=len(values) + 2).tolist()
     named = [Cell(name=shorten_name(value), count=count) for value, count in zip(values, counts, strict=True)]
@@ -159,7 +181,7 @@ def describe_column(column: Column, table: Table, min_patients: int) -> Characte
 
 
 def find_cells(column: Column, table: Table) -> Indices:
-    """Return the place of each row's cell in the result of :func:`describe_column`. **Shapes**: (N,)."""
+    """Return the place of each row's cell in the result of :func:`describe_column`."""
     if column.kind != "category":
         return np.where(np.isfinite(read_numbers(column, table)), 0, 1)
     values = _list_values(column)
@@ -172,7 +194,14 @@ def _list_values(column: Column) -> list[str]:
 
 
 def describe_classes(name: str, classes: Sequence[str], labels: Indices, persons: Indices) -> Characteristic | None:
-    """Describe an outcome, or return None if it has too many classes for a table. **Shapes**: (N,) each."""
+    """Describe an outcome, or return None if it has too many classes for a table.
+
+    Args:
+        name: The outcome's name in table 1.
+        classes: The names of its classes.
+        labels: The class of each row, (N,).
+        persons: The patient of each row, (N,).
+    """
     if len(classes) > MOST_CLASSES:
         return None
     counts = count_classes(labels, persons, len(classes))
@@ -186,7 +215,7 @@ def count_classes(labels: Indices, persons: Indices, classes: int) -> list[int]:
 
 
 def find_classes(labels: Indices, persons: Indices) -> Indices:
-    """Return each patient's highest class, so that one event in any row is an event. **Shapes**: (N,) to (P,)."""
+    """Return each patient's highest class, so that one event in any row is an event: from (N,) to (P,)."""
     highest = np.full(persons.max() + 1, -1)
     np.maximum.at(highest, persons, labels.astype(np.int64))
     return highest[highest >= 0]
@@ -195,7 +224,7 @@ def find_classes(labels: Indices, persons: Indices) -> Indices:
 def describe_numbers(
     name: str, numbers: Numbers, min_patients: int, kind: Literal["number", "date"] = "number"
 ) -> Characteristic:
-    """Describe one number of each patient. NaN is a missing one. **Shapes**: (P,)."""
+    """Describe one number of each patient, (P,). NaN is a missing one."""
     known = numbers[np.isfinite(numbers)]
     missing = len(numbers) - len(known)
     cells = (Cell(role="known", count=len(known)), Cell(role="missing", count=missing))
@@ -206,33 +235,45 @@ def describe_numbers(
 def limit_outliers(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
     """Return the numbers, winsorised if single patients would show in their variance; NaN if the patients are too few.
 
-    **Shapes**: (N,) each.
+    Args:
+        numbers: The number of each row, (N,).
+        persons: The patient of each row, (N,).
+        min_patients: The site's threshold.
     """
     cut = winsorise(numbers, persons, min_patients)
     if np.isnan(cut).all():
         return cut
+
     squares = np.bincount(persons, (numbers - numbers.mean()) ** 2)
-    is_dominated = squares.max() > _ONE_DOMINATES * squares.sum() or cut.var() < (1 - _FEW_DOMINATE) * numbers.var()
-    return cut if is_dominated else numbers
+    one_dominates = squares.max() > _ONE_DOMINATES * squares.sum()
+    few_dominate = cut.var() < (1 - _FEW_DOMINATE) * numbers.var()
+    return cut if one_dominates or few_dominate else numbers
 
 
 def shows_few_patients(numbers: Numbers, persons: Indices, min_patients: int) -> bool:
     """Return whether a mean and a variance would give away a small count, as those of a rare flag do."""
     values = np.unique(numbers)
-    if not 1 < len(values) <= _FEW_VALUES:  # equal values may be those of winsorising, and so an order statistic
-        return len(values) <= 1
+    if len(values) <= 1:  # equal values may be those of winsorising, and so an order statistic
+        return True
+    if len(values) > _FEW_VALUES:
+        return False
     return any(count_persons(persons[numbers == value]) < min_patients for value in values)
 
 
 def _compute_moments(known: Numbers, missing: int, min_patients: int) -> Moments | None:
     persons = np.arange(len(known))
     numbers = limit_outliers(known, persons, min_patients)
-    if shows_few_patients(numbers, persons, min_patients) or not (deviation := float(numbers.std(ddof=1))):
+    if shows_few_patients(numbers, persons, min_patients):
         return None
+    deviation = float(numbers.std(ddof=1))
+    if not deviation:
+        return None
+
     decimals = count_decimals(deviation / sqrt(len(numbers)))
     if 0 < missing < min_patients:  # a precise mean of whole numbers would give its hidden denominator away
         step = float(np.diff(np.unique(numbers)).min())
         decimals = min(decimals, floor(log10(len(known) + missing - min_patients) - log10(step)))
+
     return Moments(
         mean=round(float(numbers.mean()), decimals),
         deviation=round(deviation, decimals),

@@ -1,6 +1,6 @@
 """Find out whether a model's metrics are equations for a small table of its inputs (RESULTS-15).
 
-**Theory of operation.** An input is *discrete* if a reader can list its values. The proposer chooses the schema, so
+Theory of operation: an input is *discrete* if a reader can list its values. The proposer chooses the schema, so
 the site goes by its data: a code is discrete even if it is declared a number, and a quantity protects nobody unless it
 moves the predictions.
 """
@@ -41,21 +41,28 @@ def is_table_solvable(inputs: int, patients: int, min_patients: int, *, hides_ce
 
 
 class DiscreteInputs:
-    """The discrete inputs that vary in the ``parts`` of a table without text.
+    """The discrete inputs that vary in a table without text.
 
-    ``patients`` has one row for each. **Shapes**: ``persons`` of all parts, (N,).
+    Args:
+        encoding: How the table's columns became features.
+        parts: The examples for training, validation and test.
+        persons: The patient of each example of all parts, (N,).
+        patients: The table with one row for each patient.
     """
 
     def __init__(self, encoding: TableEncoding, parts: Sequence[Examples], persons: Indices, patients: Table) -> None:
         self._persons = persons
         self._features = np.concatenate([np.asarray(part.features) for part in parts])
         self._labels = np.concatenate([part.labels for part in parts])
-        self._codes: list[Indices] = []
-        self._places: list[slice] = []
-        self._has_quantity = False
+
         # A schema that merges a rare value with others could count those that an earlier table 1 has hidden with it.
         categories = (each for each in encoding.columns if each.kind == "category" and each.width)
         self._counts = {count for each in categories for count in Counter(read_categories(each, patients)).values()}
+
+        # For each discrete input: a code for the value in each row, and the input's place among the features.
+        self._codes: list[Indices] = []
+        self._places: list[slice] = []
+        self._has_quantity = False
         start = 0
         for column in encoding.columns:
             place = slice(start, start + column.width)
@@ -76,17 +83,21 @@ class DiscreteInputs:
         if not self._codes:
             return False
         predicted = outcomes.predicted
-        patients = len(np.unique(self._persons[-len(predicted) :]))
+        measured_persons = self._persons[-len(predicted) :]
+        patients = len(np.unique(measured_persons))
+
         rare = list(self._list_rare(min_patients))
         counts = set(self._counts)
         if outcomes.kind == "number":  # the metrics of several models give the mean outcome of each combination
-            counts.update(_count_patients(self._find_cells(len(predicted)), self._persons[-len(predicted) :]))
+            counts.update(_count_patients(self._find_cells(len(predicted)), measured_persons))
         hides_cell = bool(rare) or any(count < min_patients for count in counts)
         if not is_table_solvable(len(self._codes), patients, min_patients, hides_cell=hides_cell):
             return False
+
         scores = predicted - predicted.mean(1, keepdims=True) if predicted.ndim > 1 else predicted[:, None]
         if not self._has_quantity or self._compute_variance_within(scores) < _NEGLIGIBLE * scores.var(0).sum():
             return True
+
         # Standard errors state the answers' sum of squares. This is how much the quantities make that sum vary.
         noise = np.sqrt(2 * patients) * self._compute_variance_within(_to_answers(predicted))
         return any(self._compute_squared_effect(row, place, predict) > noise for row, place in rare)
@@ -110,18 +121,23 @@ class DiscreteInputs:
         return float(((scores - means[cells]) ** 2).sum() / degrees) if degrees else np.inf
 
     def _compute_squared_effect(self, row: int, place: slice, predict: Callable[[Examples], Outcomes | None]) -> float:
-        """Other patients get the value, so that withholding does not describe the few who have it."""
+        """Return the squared mean effect of the value at ``place`` of ``row`` on the model's answers.
+
+        Other patients get the value, so that withholding does not describe the few who have it.
+        """
         tried = np.random.default_rng(0).permutation(len(self._labels))[:_TRIED_ROWS]
         changed = self._features[tried]
         changed[:, place] = self._features[row, place]
-        before, after = (predict(Examples(each, self._labels[tried])) for each in (self._features[tried], changed))
+
+        before = predict(Examples(self._features[tried], self._labels[tried]))
+        after = predict(Examples(changed, self._labels[tried]))
         if before is None or after is None:
             return np.inf
         return float(((_to_answers(after.predicted) - _to_answers(before.predicted)).mean(0) ** 2).sum())
 
 
 def _count_patients(codes: Indices, persons: Indices) -> Indices:
-    """Return the number of patients with each code. **Shapes**: (N,) each."""
+    """Return the number of patients with each code, from the code and the patient of each row."""
     values = codes.max() + 1
     return np.bincount(np.unique(persons * values + codes) % values)
 

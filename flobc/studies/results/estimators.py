@@ -1,6 +1,6 @@
 """Estimate metrics with standard errors that allow for several rows of one patient (RESULTS-8).
 
-**Theory of operation.** Each function returns a :class:`Statistic`: a value, and the influence of each row on it. The
+Theory of operation: each function returns a :class:`Statistic`: a value, and the influence of each row on it. The
 variance is the sum of the squared influences of the patients (the sandwich estimator). The influences of a difference
 are the differences of the influences, so two models on the same rows get a paired interval in the same way.
 
@@ -83,22 +83,24 @@ def _count_below(others: Array, values: Array) -> Array:
 
 
 def compute_auc(scores: Array, is_event: Array) -> Statistic:
-    """Return the area under the ROC curve. **Source**: DeLong et al. 1988; for clusters, Obuchowski 1997."""
+    """Return the area under the ROC curve (DeLong et al. 1988; for clusters, Obuchowski 1997)."""
     cases = scores[is_event]
     controls = scores[~is_event]
     if min(len(cases), len(controls)) < 2:
         return _undefined(scores)
+
     placements = np.empty(len(scores))
     placements[is_event] = _count_below(controls, cases) / len(controls)
     placements[~is_event] = 1 - _count_below(cases, controls) / len(cases)
     value = float(placements[is_event].mean())
+
     sizes = np.where(is_event, len(cases), len(controls))
     # DeLong corrects each class for its size, which replaces the correction of Statistic.estimate.
     return Statistic(value, (placements - value) * np.sqrt((1 - 1 / len(scores)) / (sizes * (sizes - 1))))
 
 
 def compute_concordance(risks: Array, times: Array, is_event: Array) -> Statistic:
-    """Return Harrell's C. **Source**: the infinitesimal jackknife of ``concordance`` in the R package survival."""
+    """Return Harrell's C, with the infinitesimal jackknife of ``concordance`` in the R package survival."""
     order = np.lexsort((~is_event, times))
     ordered = risks[order]
     right = np.zeros(len(risks))
@@ -120,7 +122,7 @@ def compute_concordance(risks: Array, times: Array, is_event: Array) -> Statisti
 
 
 def _find_slope_influence(inputs: Array, residuals: Array, weights: Array) -> Array:
-    """Return the influences on a regression's slope. **Source**: HC3 of MacKinnon and White 1985."""
+    """Return the influences on a regression's slope (HC3 of MacKinnon and White 1985)."""
     centred = inputs - weights @ inputs / weights.sum()
     information = weights @ centred**2
     leverage = weights * (1 / weights.sum() + centred**2 / information)
@@ -140,13 +142,15 @@ def compute_linear_slope(predicted: Array, observed: Array) -> Statistic:
 def compute_logistic_slope(logits: Array, is_event: Array) -> Statistic:
     """Return the slope of the logistic regression of the outcome on the logit.
 
-    **Source**: Cox 1958, with the penalty of Firth 1993. Without it, the slopes of small sites are too steep, and
+    This follows Cox 1958, with the penalty of Firth 1993. Without it, the slopes of small sites are too steep, and
     their mean calls a correct model miscalibrated.
     """
     cases = logits[is_event]
     controls = logits[~is_event]
-    if not (len(cases) and len(controls) and cases.min() < controls.max() and controls.min() < cases.max()):
-        return _undefined(logits)  # without overlap, only the penalty would bound the slope
+    has_overlap = len(cases) and len(controls) and cases.min() < controls.max() and controls.min() < cases.max()
+    if not has_overlap:  # then only the penalty would bound the slope
+        return _undefined(logits)
+
     design = np.stack([np.ones(len(logits)), (logits - logits.mean()) / logits.std()])  # (2, N)
 
     def compute_score(coefficients: Array) -> Array:
@@ -158,6 +162,7 @@ def compute_logistic_slope(logits: Array, is_event: Array) -> Statistic:
     fit = optimize.root(compute_score, np.zeros(2), method="lm")
     if not fit.success:
         return _undefined(logits)
+
     fitted = special.expit(fit.x @ design)
     influence = _find_slope_influence(logits, is_event - fitted, fitted * (1 - fitted))
     return Statistic(float(fit.x[1] / logits.std()), influence)
@@ -178,7 +183,7 @@ class _RiskSets:
 
 
 def compute_expected_events(risks: Array, times: Array, is_event: Array) -> Array:
-    """Return each row's cumulative hazard, with a baseline hazard from these rows. **Source**: Breslow 1972."""
+    """Return each row's cumulative hazard, with a baseline hazard from these rows (Breslow 1972)."""
     sets = _RiskSets(times, is_event)
     hazards = special.softmax(risks)
     return np.asarray(hazards * sets.sum_events(1 / sets.sum_at_risk(hazards)))
@@ -187,7 +192,7 @@ def compute_expected_events(risks: Array, times: Array, is_event: Array) -> Arra
 def compute_cox_slope(risks: Array, times: Array, is_event: Array) -> Statistic:
     """Return the slope of Cox's regression on the risk.
 
-    **Source**: van Houwelingen 2000; Lin and Wei 1989; Heinze and Schemper 2001 for Firth's penalty.
+    This follows van Houwelingen 2000 and Lin and Wei 1989, with Firth's penalty as in Heinze and Schemper 2001.
     """
     if not np.ptp(risks):
         return _undefined(risks)
@@ -207,11 +212,13 @@ def compute_cox_slope(risks: Array, times: Array, is_event: Array) -> Statistic:
     if not compute_score(-_STEEPEST) > 0 > compute_score(_STEEPEST):
         return _undefined(risks)
     slope = optimize.brentq(compute_score, -_STEEPEST, _STEEPEST)
+
     means = average(inputs, slope)
     variances = is_event * (average(inputs**2, slope) - means**2)
     hazards = special.softmax(slope * inputs)
     first, second, third = (hazards * sets.sum_events(means**power / sets.sum_at_risk(hazards)) for power in range(3))
     residuals = is_event * (inputs - means) - (inputs * first - second)
+
     # As in HC3, a row's own part of the information is left out. Otherwise small sites get too narrow intervals.
     information = variances.sum() - (inputs**2 * first - 2 * inputs * second + third)
     return Statistic(float(slope / risks.std()), residuals / information / risks.std())

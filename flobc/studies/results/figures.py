@@ -62,6 +62,7 @@ def shorten_name(text: str) -> str:
     """
     if len(text) <= LONGEST_NAME and text.isprintable():
         return text
+
     checksum = f"… {zlib.crc32(text.encode(errors='replace')):08x}"
     return "".join(each if each.isprintable() else " " for each in text[: LONGEST_NAME - len(checksum)]) + checksum
 
@@ -118,7 +119,7 @@ class Cell(_Fields):
 
 
 class Moments(_Fields):
-    """A mean and a standard deviation, rounded to ``decimals``. **Units**: the column's; for dates, days since 1970."""
+    """A mean and a standard deviation, rounded to ``decimals``, in the column's unit; for dates, days since 1970."""
 
     mean: Number
     deviation: Spread
@@ -203,10 +204,17 @@ class Performance(_Fields):
 class SiteFigures(_Fields):
     """All that a site reports.
 
-    ``outcome`` and ``columns`` are table 1. It describes all ``flow.patients``, and lacks ``omitted_columns`` of a
-    wide table. ``performance`` was measured on ``rows``. If a model was given but has none, ``withheld`` says why.
-    A site with too few events still states its ``expected_events``, which depend on no outcome. ``withheld_parts``
-    are the columns, or :data:`EXCLUSIONS`, that could be subtracted from an earlier report.
+    Attributes:
+        rows: The rows on which ``performance`` was measured.
+        min_patients: The site's threshold. A smaller count is hidden.
+        flow: How many patients were excluded, and how the others were divided.
+        outcome: The outcome in table 1, which describes all ``flow.patients``.
+        columns: The model's inputs in table 1.
+        omitted_columns: How many columns of a wide table did not fit into table 1.
+        performance: The model's metrics, if it has any.
+        withheld: If a model was given but has no metrics, the reason.
+        expected_events: A site with too few events still states these, because they depend on no outcome.
+        withheld_parts: The columns, or :data:`EXCLUSIONS`, that could be subtracted from an earlier report.
     """
 
     rows: Rows
@@ -225,6 +233,7 @@ class SiteFigures(_Fields):
         flow = self.flow
         patients = flow.patients or 0
         _require(all((part or 0) <= patients for part in (flow.train, flow.validation, flow.test)), "parts must fit")
+
         _require(sum(len(column.cells) for column in self.columns) <= MOST_CELLS, "table 1 must have fewer cells")
         _require(self.outcome is None or len(self.outcome.cells) <= MOST_CLASSES, "there must be fewer classes")
         _require(len({column.name for column in self.columns}) == len(self.columns), "columns must differ")
@@ -232,6 +241,7 @@ class SiteFigures(_Fields):
             counts = [cell.count for cell in column.cells]
             rest = patients - sum(filter(None, counts))
             _require(patients > 0 and (rest > 0 if None in counts else rest == 0), "cells must add up to the patients")
+
         _require(not self.expected_events or 0 <= self.expected_events.value <= patients, "expected events must fit")
         measured = flow.count_measured(self.rows)
         _require(self.performance is None or self.performance.patients == measured, "the flow must fit the metrics")
@@ -239,7 +249,11 @@ class SiteFigures(_Fields):
 
 
 def parse_figures(text: str | bytes) -> SiteFigures:
-    """Return the statistics that ``model_dump_json`` wrote. **Raises** DataError, which quotes nothing of the text."""
+    """Return the statistics that ``model_dump_json`` wrote.
+
+    Raises:
+        DataError: If the text is too large or malformed. The message quotes nothing of it.
+    """
     if len(text) > _MOST_BYTES:
         raise DataError(f"The statistics have {len(text)} bytes, but at most {_MOST_BYTES} are allowed.")
     try:

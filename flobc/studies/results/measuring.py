@@ -85,7 +85,16 @@ def is_cheap_alone(model: ModelSpec) -> bool:
 
 
 def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteFigures:
-    """Return the flow and table 1 of a no-code study's data set. This loads no model. **Raises** DataError."""
+    """Return the flow and table 1 of a no-code study's data set. This loads no model.
+
+    Args:
+        options: The study's no-code task.
+        directory: The folder in which the task finds its data set and its schema.
+        min_patients: The site's threshold, which decides about winsorising and about means.
+
+    Raises:
+        DataError: If the data does not fit the task.
+    """
     data_options = replace(build_data_options(options, directory), is_partial=True)
     data = load_own(resolve(options.path, directory), data_options)
     return SiteData(data.splits, data.encoding, data.rows or data.persons).describe("all", min_patients)
@@ -94,13 +103,22 @@ def describe_site(options: TaskUri, directory: Path, min_patients: int) -> SiteF
 def measure_site(
     task: Task, splits: Splits, vector: Vector | None, *, rows: Rows, min_patients: int, alone: Alone | None = None
 ) -> SiteFigures:
-    """Return the flow, table 1, and the performance of the model ``vector``, of shape (D,), on ``rows``.
+    """Return the flow, table 1, and the performance of a model.
 
-    ``splits`` is what ``task.load`` returned. The site trains ``alone`` only if it has test rows to compare on, and
-    ``rows`` are those. **Raises** DataError if the data has changed since then, or does not fit the model.
+    Args:
+        task: The study's task.
+        splits: What ``task.load`` has returned.
+        vector: The model, (D,), or None to describe only the data.
+        rows: The rows on which to measure the model.
+        min_patients: The site's threshold.
+        alone: How the site trains a model of its own for comparison. It does so only if it measures on test rows.
+
+    Raises:
+        DataError: If the data has changed since it was loaded, or does not fit the model.
     """
     data = SiteData(splits, *read_origin(task))
     train, validation, test = data.parts
+
     own = None
     if alone is not None and vector is not None and rows == "test" and len(train) and len(test):
         own = train_alone(task, alone.first, train, validation, alone.rounds)
@@ -110,21 +128,32 @@ def measure_site(
 def measure_script(
     task: Task, validation: Examples, vector: Vector, *, metric: ChainMetric | None, trained: int, min_patients: int
 ) -> SiteFigures:
-    """Return the chain's ``metric``, or else the loss, that a validator's script gives the model (RESULTS-20).
+    """Return the one metric that a validator's script gives the model (RESULTS-20).
 
-    ``trained`` counts the examples of the site's trainer. **Shapes**: (D,). **Raises** DataError if the script fails.
+    Args:
+        task: The script, as a validator runs it.
+        validation: The examples that the script evaluates.
+        vector: The model, (D,).
+        metric: The chain's metric. With None, the loss is measured.
+        trained: The number of examples of the site's trainer.
+        min_patients: The site's threshold.
+
+    Raises:
+        DataError: If the script fails.
     """
     from flobc.studies.results.performance import LOSS  # noqa: PLC0415 - scipy loads slowly
 
     metric = metric or LOSS
     evaluation, value = evaluate_with_metric(task, vector, validation, metric.name)
     count = evaluation.examples
+
     flow = Flow(patients=trained + count, train=trained, validation=count, test=0)
     report = partial(SiteFigures, rows="validation", min_patients=min_patients, flow=flow)
     if count < count_needed_for_mean(min_patients):
         return report(withheld="few_patients")
     if not math.isfinite(value):
         return report(withheld="undefined")
+
     performance = Performance(
         kind="other",
         patients=count,
@@ -139,11 +168,23 @@ def read_origin(task: Task) -> tuple[Mapping[str, Any], Origin]:
     """Return the encoding and the origin of the data of a no-code task. For other tasks, both are empty."""
     if not isinstance(task, _TaskWithoutCode):
         return {}, ()
-    return task.get_encoding(), task.get_persons() if isinstance(task, _TaskWithPersons) else task.read_rows() or ()
+    if isinstance(task, _TaskWithPersons):
+        return task.get_encoding(), task.get_persons()
+    return task.get_encoding(), task.read_rows() or ()
 
 
 class SiteData:
-    """The examples and patients of a data set, or of its group ``site``. **Raises** DataError if they disagree."""
+    """The examples and patients of a data set.
+
+    Args:
+        splits: What the task has loaded.
+        encoding: How a no-code task reads its data, from ``read_origin``.
+        origin: Whose the examples are, from ``read_origin``.
+        site: The name of one group of the data set, to describe only this group.
+
+    Raises:
+        DataError: If the examples and the table's rows disagree.
+    """
 
     def __init__(self, splits: Splits, encoding: Mapping[str, Any], origin: Origin, site: str | None = None) -> None:
         parts = (splits.train, splits.validation, splits.test)
@@ -153,6 +194,7 @@ class SiteData:
             groups = (splits.groups, splits.validation_groups, splits.test_groups)
             chosen = [np.flatnonzero(names == site) for names in groups]
             self.parts = [part[rows] for part, rows in zip(parts, chosen, strict=True)]
+
         self._encoding = encoding
         self._cohort: Cohort
         if isinstance(origin, TableRows):
@@ -161,6 +203,7 @@ class SiteData:
             self._cohort = Cohort(tuple(persons[rows] for persons, rows in zip(origin, chosen, strict=True)))
         else:
             self._cohort = find_example_cohort(parts, chosen)
+
         if list(map(len, self._cohort.persons)) != list(map(len, self.parts)):
             raise DataError("The table has changed since it was loaded, so its patients cannot be counted.")
 
@@ -168,6 +211,7 @@ class SiteData:
         """Return the flow, and as much of table 1 as the encoding explains."""
         table = self._cohort.first_rows
         name = self._encoding.get("label", {}).get("name", UNNAMED_OUTCOME)
+
         outcome = None
         labels = None
         if classes := list_classes(self._encoding):
@@ -179,16 +223,18 @@ class SiteData:
             outcome = describe_classes(name, SURVIVAL_CLASSES, labels, np.concatenate(self._cohort.persons))
         elif table is not None:
             outcome = describe_column(self._schema.label.column, table, min_patients)
+
         figures = SiteFigures(rows=rows, min_patients=min_patients, flow=self._cohort.count_flow(), outcome=outcome)
         if table is None:
             return figures
+
         columns, omitted = describe_columns(table, self._schema, min_patients)
         figures = figures.model_copy(update={"columns": tuple(columns), "omitted_columns": omitted})
         return self._cohort.add_sketches(figures, self._schema, labels)
 
     @cached_property
     def _schema(self) -> TableEncoding:
-        """Only a table has one."""
+        """The table's schema. Other data has none."""
         return read_encoding(self._encoding, "The task")
 
     @cached_property
@@ -207,29 +253,43 @@ class SiteData:
         if not self._encoding:
             model = task.initial_vector(0) if vector is None else vector
             fields["outcome"] = self._describe_outcome(task, model, min_patients)
+
         if vector is not None:
-            found = self._measure_performance(task, vector, rows, min_patients, alone)
-            fields["withheld" if isinstance(found, str) else "performance"] = found
-            if found == "few_events" and rows == "all":
+            result = self._measure_performance(task, vector, rows, min_patients, alone)
+            if isinstance(result, Performance):
+                fields["performance"] = result
+            else:
+                fields["withheld"] = result
+            if result == "few_events" and rows == "all":
                 fields["expected_events"] = self._expect_events(task, vector)
         return type(described)(**fields)
 
     def count_sample(self, task: Task, vector: Vector, rows: Indices) -> tuple[int, tuple[int, ...]]:
-        """Return the patients in these validation rows, and those of each class, if any. **Shapes**: (D,), (N,)."""
+        """Return the patients in these validation rows, and those of each class, if any.
+
+        Args:
+            task: A task with code tells through its predictions what its labels mean.
+            vector: The model for these predictions, (D,).
+            rows: The places of the sample among the validation examples, (N,).
+        """
         sample = self.parts[1][rows]
         persons = self._cohort.persons[1][rows]
+
         labels = sample.labels if list_classes(self._encoding) else None
         if has_time(self._encoding):
             labels = sample.labels[:, 1]
         if not self._encoding and (outcomes := self._predict(task, vector, [sample])) and outcomes.kind != "number":
             labels = outcomes.observed[:, 1] if outcomes.kind == "survival" else outcomes.observed
+
         classes = count_classes(labels, persons, 0) if labels is not None and labels.ndim == 1 else []
         return count_persons(persons), tuple(filter(None, classes))
 
     def _describe_outcome(self, task: Task, vector: Vector, min_patients: int) -> Characteristic | None:
-        """Only a task's predictions say what its labels mean."""
-        if (outcomes := self._predict(task, vector, self.parts)) is None:
+        """Describe the outcome of a task with code. Only its predictions say what its labels mean."""
+        outcomes = self._predict(task, vector, self.parts)
+        if outcomes is None:
             return None
+
         persons = np.concatenate(self._cohort.persons)
         if outcomes.kind == "survival":
             return describe_classes(UNNAMED_OUTCOME, SURVIVAL_CLASSES, outcomes.observed[:, 1], persons)
@@ -241,18 +301,24 @@ class SiteData:
 
     def _predict(self, task: Task, vector: Vector, parts: Sequence[Examples]) -> Outcomes | None:
         """Return the predictions for all parts, with numbers in the outcome's own unit."""
-        found: list[Outcomes] = []
-        for part in filter(len, reversed(parts)):  # the smallest first, because it may show that there are none
-            if not has_capability(task, PredictingTask) or (outcomes := task.predict_outcomes(vector, part)) is None:
-                return None
-            found.insert(0, outcomes)
-        if not found:
+        if not has_capability(task, PredictingTask):
             return None
-        kind = found[0].kind
-        predicted = np.concatenate([each.predicted for each in found]).astype(float)
-        observed = np.concatenate([each.observed for each in found]).astype(int if kind == "classes" else float)
+
+        by_part: list[Outcomes] = []
+        for part in filter(len, reversed(parts)):  # the smallest first, because it may show that there are none
+            outcomes = task.predict_outcomes(vector, part)
+            if outcomes is None:
+                return None
+            by_part.insert(0, outcomes)
+        if not by_part:
+            return None
+
+        kind = by_part[0].kind
+        predicted = np.concatenate([each.predicted for each in by_part]).astype(float)
+        observed = np.concatenate([each.observed for each in by_part]).astype(int if kind == "classes" else float)
         if kind != "number":
             return Outcomes(kind, predicted, observed)
+
         label = self._encoding.get("label", {})
         mean, scale = self._encoding.get("target", (label.get("mean", 0.0), label.get("scale", 1.0)))
         return Outcomes(kind, mean + scale * predicted, mean + scale * observed)
@@ -266,6 +332,7 @@ class SiteData:
     def _measure_performance(
         self, task: Task, vector: Vector, rows: Rows, min_patients: int, alone: Vector | None
     ) -> Performance | Withheld:
+        """Return the metrics of the outcome's kind and the task's own metric, as far as they exist."""
         from flobc.studies.results.performance import LOSS, OwnMetric, measure_outcomes  # noqa: PLC0415 - scipy loads slowly
 
         measured = slice(2 if rows == "test" else 0, None)
@@ -273,26 +340,42 @@ class SiteData:
         persons = np.concatenate(self._cohort.persons[measured])
         if count_persons(persons) < min_patients:
             return "few_patients"
+
         chain_metric = get_chain_metric(task)
-        candidates = [chain_metric] if chain_metric else []
-        found: Performance | Withheld = "undefined"
-        fields: dict[str, Any] = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
-        if (outcomes := self._predict(task, vector, parts)) is not None:
-            if self._discrete and self._discrete.are_solvable(
-                outcomes, lambda examples: self._predict(task, vector, [examples]), min_patients
-            ):
-                return "few_alike"
-            own = None if alone is None else self._predict(task, alone, parts)
-            found = measure_outcomes(outcomes, persons, min_patients, own)
-            # A task's own metric cannot be winsorised.
-            if isinstance(found, str) or found.is_winsorised or not chain_metric or chain_metric.name in _USUAL_METRICS:
-                return found
-            fields = dict(found)
+        outcomes = self._predict(task, vector, parts)
+        standard: Performance | Withheld
+        fields: dict[str, Any]
+        if outcomes is None:
+            standard = "undefined"
+            fields = {"kind": "other", "patients": count_persons(persons), "metrics": {}}
+            candidates = [chain_metric, LOSS] if chain_metric else [LOSS]
+        elif self._reveals_inputs(task, vector, outcomes, min_patients):
+            return "few_alike"
+        else:
+            alone_outcomes = None if alone is None else self._predict(task, alone, parts)
+            standard = measure_outcomes(outcomes, persons, min_patients, alone_outcomes)
+            if not isinstance(standard, Performance) or standard.is_winsorised:  # an own metric cannot be winsorised
+                return standard
+            fields = dict(standard)
+            candidates = [chain_metric] if chain_metric and chain_metric.name not in _USUAL_METRICS else []
+        if not candidates:
+            return standard
+
         examples = parts[0] if len(parts) == 1 else concatenate(parts)
         with_chance = not outcomes and self._encoding.get("format") != CHATS  # answers cannot be shuffled by position
-        for each in candidates if outcomes else [*candidates, LOSS]:
-            if metric := OwnMetric(task, each.name, examples, persons).measure(vector, alone, with_chance=with_chance):
+        for candidate in candidates:
+            metric = OwnMetric(task, candidate.name, examples, persons).measure(vector, alone, with_chance=with_chance)
+            if metric is not None:
                 fields["metrics"] = {**fields["metrics"], "own": metric}
-                fields |= {"own_name": shorten_name(each.name), "is_higher_better": each.higher_is_better}
+                fields["own_name"] = shorten_name(candidate.name)
+                fields["is_higher_better"] = candidate.higher_is_better
                 return Performance(**fields)
-        return found
+        return standard
+
+    def _reveals_inputs(self, task: Task, vector: Vector, outcomes: Outcomes, min_patients: int) -> bool:
+        """Return whether the metrics would be equations for a small table of discrete inputs (RESULTS-15)."""
+        if self._discrete is None:
+            return False
+        return self._discrete.are_solvable(
+            outcomes, lambda examples: self._predict(task, vector, [examples]), min_patients
+        )

@@ -67,35 +67,60 @@ _OPTIONS = {
 
 def describe_task(genesis: Genesis, schema: TableEncoding | None, *, has_model: bool = True) -> tuple[str, ...]:
     """Return sentences about the outcome, eligibility and, if the study ``has_model``, the model."""
-    weights = f"{genesis.model.count('train'):,} trained parameters"
     kind, _, rest = genesis.task.partition(":")
     if kind != PREFIX:
-        code = f" (digest {genesis.code.hex()[:16]})" if genesis.code else ""
-        return (
-            f"The code of the task {genesis.task}{code} defined the patients and the outcome.",
-            "Each example counted as one patient.",
-            *([f"The model had {weights}."] if has_model else []),
-        )
+        return _describe_code(genesis, has_model=has_model)
     task = parse_data_name(rest)
-    criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
+
+    sentences = []
     label = schema.label.name if schema else task.label
-    sentences = [f"The outcome was the column “{label}”."] if label else []
-    sentences += _describe_dictionary(schema) if schema else []
-    included = f"Patients were included if they had a known outcome{criteria}."
-    sentences.append(
-        "Each chat counted as one patient, and its answers were the outcome." if task.has_chats else included
-    )
+    if label:
+        sentences.append(f"The outcome was the column “{label}”.")
+    if schema:
+        sentences += _describe_dictionary(schema)
+
+    if task.has_chats:
+        sentences.append("Each chat counted as one patient, and its answers were the outcome.")
+    else:
+        criteria = f" and met these criteria: {', '.join(task.where)}" if task.where else ""
+        sentences.append(f"Patients were included if they had a known outcome{criteria}.")
+
     if has_model:
-        is_survival = schema is not None and schema.time is not None
-        model = _MODELS.get(task.model, f"the pretrained {task.model}")
-        if is_survival and task.model != "mlp":
-            model = "a Cox proportional hazards model"
-        sentences += [f"The model was {model} with {weights}.", *([_COX] if is_survival else [])]
-        if task.model in ("", "mlp"):
-            sentences += _describe_layers(genesis)
+        sentences += _describe_model(genesis, task.model, is_survival=schema is not None and schema.time is not None)
     if task.drop:
         sentences.append(f"These columns were not used: {', '.join(task.drop)}.")
-    return (*sentences, *(text.format(getattr(task, name)) for name, text in _OPTIONS.items() if getattr(task, name)))
+    for option, template in _OPTIONS.items():
+        if value := getattr(task, option):
+            sentences.append(template.format(value))
+    return tuple(sentences)
+
+
+def _describe_code(genesis: Genesis, *, has_model: bool) -> tuple[str, ...]:
+    digest = f" (digest {genesis.code.hex()[:16]})" if genesis.code else ""
+    sentences = [
+        f"The code of the task {genesis.task}{digest} defined the patients and the outcome.",
+        "Each example counted as one patient.",
+    ]
+    if has_model:
+        sentences.append(f"The model had {_show_parameters(genesis)}.")
+    return tuple(sentences)
+
+
+def _describe_model(genesis: Genesis, name: str, *, is_survival: bool) -> list[str]:
+    model = _MODELS.get(name, f"the pretrained {name}")
+    if is_survival and name != "mlp":
+        model = "a Cox proportional hazards model"
+
+    sentences = [f"The model was {model} with {_show_parameters(genesis)}."]
+    if is_survival:
+        sentences.append(_COX)
+    if name in ("", "mlp"):
+        sentences += _describe_layers(genesis)
+    return sentences
+
+
+def _show_parameters(genesis: Genesis) -> str:
+    return f"{genesis.model.count('train'):,} trained parameters"
 
 
 def _describe_dictionary(schema: TableEncoding) -> list[str]:
@@ -115,6 +140,7 @@ def _describe_layers(genesis: Genesis) -> list[str]:
     # The default image model has convolutions, which a list of widths does not describe.
     if len(shapes) < 2 or any(len(shape) != 2 for shape in shapes):
         return []
+
     hidden = " and ".join(str(shape[0]) for shape in shapes[:-1])
     return [
         f"It had {show_count(shapes[0][1], 'input')}, {show_count(len(shapes) - 1, 'hidden layer')} of {hidden} "
@@ -127,14 +153,17 @@ def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str
     columns = schema.columns if schema else ()
     predictors = [f"“{column.name}” ({column.kind})" for column in columns if column.width or column.kind == "text"]
     sentences = [f"The predictors were {', '.join(predictors)}.", _NO_INFERENCE] if predictors else []
-    if numbers := [column for column in columns if column.kind in ("number", "date")]:
+
+    numbers = [column for column in columns if column.kind in ("number", "date")]
+    if numbers:
+        sentences.append("Numbers were standardised, and cut at ten standard deviations.")
+        if scaling:
+            sentences.append(scaling)
         marked = sum(bool(column.gaps) for column in numbers)
         indicator = f"and marked by an indicator in {marked} of {show_count(len(numbers), 'numeric column')}"
-        sentences += [
-            "Numbers were standardised, and cut at ten standard deviations.",
-            *filter(None, [scaling]),
-            f"A missing number was replaced by the mean, {indicator if marked else 'without an indicator'}.",
-        ]
+        treatment = indicator if marked else "without an indicator"
+        sentences.append(f"A missing number was replaced by the mean, {treatment}.")
+
     if any(column.kind == "date" for column in columns):
         sentences.append("A date counted as a number, and also gave the sine and cosine of its time of year.")
     if any(column.kind == "category" for column in columns):
@@ -145,9 +174,18 @@ def describe_inputs(schema: TableEncoding | None, scaling: str = "") -> list[str
 def describe_training(
     reader: ChainReader, sites: Sequence[SiteNodes], height: int
 ) -> tuple[tuple[str, ...], dict[str, tuple[str, ...]]]:
-    """Return how the model of ``height`` was trained, and each site's remarks.
+    """Describe how a chain has trained its model.
 
-    **Raises** VerificationError if a block is not certified.
+    Args:
+        reader: The chain.
+        sites: The sites with their nodes.
+        height: The round whose model the results are about, or 0 for the first model.
+
+    Returns:
+        Sentences for the methods, and the remarks about each site by its name.
+
+    Raises:
+        VerificationError: If a block is not certified.
     """
     blocks = read_bodies(reader)
     model = f"the model of round {height}" if height else "the model from before the first round"
@@ -156,20 +194,24 @@ def describe_training(
         *describe_last_settings(reader),
         f"The results are those of {model}, which was chosen by the loss on the validation rows.",
     ]
-    if few := sum(any(item.reason is Reason.TOO_FEW for item in block.body.decisions) for block in blocks):
+
+    def count_rounds_with(reason: Reason) -> int:
+        return sum(any(item.reason is reason for item in block.body.decisions) for block in blocks)
+
+    if few := count_rounds_with(Reason.TOO_FEW):
         sentences.append(
             f"The model took no step in {show_count(few, 'round')}, because fewer updates than the agreed minimum "
             "were usable."
         )
-    if masked := sum(any(item.reason is Reason.NOT_UNMASKED for item in block.body.decisions) for block in blocks):
+    if masked := count_rounds_with(Reason.NOT_UNMASKED):
         sentences.append(f"The model took no step in {show_count(masked, 'round')}, whose sum could not be unmasked.")
     if len(blocks) < reader.height:
         sentences.append(f"Who took part is known for only {show_count(len(blocks), 'round')}; the others were pruned.")
+
     table = read_site_table(reader, sites, reader.height)
     findings = {row.site: (row.remark,) for row in (table.rows if table else ()) if row.remark}
-    return tuple(sentences), {
-        site.name: list_site_remarks(blocks, site) + findings.get(site.name, ()) for site in sites
-    }
+    remarks = {site.name: list_site_remarks(blocks, site) + findings.get(site.name, ()) for site in sites}
+    return tuple(sentences), remarks
 
 
 def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
@@ -179,11 +221,13 @@ def describe_split(genesis: Genesis, schema: TableEncoding | None) -> list[str]:
         return ["The script divided the examples into training and validation sets."]
     if kind != PREFIX:
         return ["The task divided the examples into training, validation and test sets."]
+
     task = parse_data_name(rest)
     how = "at random within each class" if schema and schema.label.classes else "at random, stratified by outcome,"
     if column := task.split_by or (schema and schema.split_by):
         how = f"in the order of “{column}”, oldest first,"
     unit = "Patients" if task.group_by or (schema and schema.group_by) else "Rows"
+
     # No signed record has the names of a site's files.
     return [
         f"{unit} were divided {how} into training (60 %), validation (20 %) and test sets (20 %).",
@@ -204,8 +248,19 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
     """Return the training settings and the privacy terms."""
     params = configuration.params
     training = decode_train_settings(configuration.training)
+
     length = show_count(training.steps, "step") if training.steps else show_count(training.epochs or 1, "epoch")
-    batches = "" if params.privacy.noise else f", batches of {training.batch_size}"
+    how = "with the optimizer and schedule of the study's own code"
+    if training.optimizer != OWN_OPTIMIZER:
+        batches = "" if params.privacy.noise else f", batches of {training.batch_size}"
+        how = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
+        how += f"{training.schedule} schedule{batches}"
+
+    is_masked = get_protection(params) is MASKED
+    scoring = _MASKING.format(params.sync.min_updates) if is_masked else _SCORINGS[params.scoring.mode]
+    rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
+    step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
+
     privacy = "Training had no differential privacy."
     if params.privacy.noise:
         budget = decode_budget(configuration.training)
@@ -214,17 +269,10 @@ def describe_settings(configuration: Configuration | Genesis) -> list[str]:
             f"Training had differential privacy (delta {params.privacy.delta / PICO:g}{epsilon}), which does not "
             "cover the figures on this page."
         )
-    rule = _RULES.get(params.aggregation.rule, f"the rule “{params.aggregation.rule}”")
-    step = _SERVER_OPTIMIZERS.get(params.optimizer.name, f"with “{params.optimizer.name}”")
-    how = "with the optimizer and schedule of the study's own code"
-    if training.optimizer != OWN_OPTIMIZER:
-        how = f"{_OPTIMIZERS[training.optimizer]}, learning rate {training.learning_rate:g}, "
-        how += f"{training.schedule} schedule{batches}"
+
     return [
         f"In a round, each site trained for {length} ({how}).",
-        _MASKING.format(params.sync.min_updates)
-        if get_protection(params) is MASKED
-        else _SCORINGS[params.scoring.mode],
+        scoring,
         f"The accepted updates were combined by {rule} and applied {step}, and a quorum of validators certified "
         "each round.",
         privacy,

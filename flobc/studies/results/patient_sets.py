@@ -1,12 +1,12 @@
 """Remember which patients stand behind each count, and find counts that differ by few patients (STUDY-17).
 
-**Theory of operation.** A count is the sum of a vector with a 1 for each of its patients. A reader who adds and
+Theory of operation: a count is the sum of a vector with a 1 for each of its patients. A reader who adds and
 subtracts counts learns the sum of any vector in their span. This is a disclosure if the vector has few patients.
 
 A site keeps no list of patients for this. A hash of a patient's rows chooses one of ``BUCKETS``, and the *sketch* of a
 set is its number of patients in each. Sketches add and subtract as the sets do, so few patients are in few buckets.
 
-**Source**: query auditing of Chin and Özsoyoglu 1982; one row of the sketch of Cormode and Muthukrishnan 2005.
+This is the query auditing of Chin and Özsoyoglu 1982, on one row of the sketch of Cormode and Muthukrishnan 2005.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _MOST_STARTS = 64
 """Bounds the search's time. A disclosure is found from any of its buckets, and these come early."""
 
 Sketches = npt.NDArray[Any]
-"""**Shapes**: (sets, BUCKETS)."""
+"""The number of patients of each set in each bucket: (sets, BUCKETS)."""
 
 
 def encode_sketches(sketches: Sketches) -> str:
@@ -45,7 +45,11 @@ def encode_sketches(sketches: Sketches) -> str:
 
 
 def decode_sketches(text: str) -> Sketches:
-    """Return the sketches of :func:`encode_sketches`; none for an empty text. **Raises** ValueError."""
+    """Return the sketches of :func:`encode_sketches`; none for an empty text.
+
+    Raises:
+        ValueError: If the text is damaged.
+    """
     try:
         data = zlib.decompressobj().decompress(base64.b64decode(text), _MOST_SETS * BUCKETS * _COUNT.itemsize)
     except zlib.error as error:
@@ -79,12 +83,15 @@ class SketchedFigures(SiteFigures):
 def assign_buckets(table: Table, persons: Indices) -> Indices:
     """Return each person's bucket. It depends on neither the order of rows and columns, nor on other persons.
 
-    **Shapes**: ``persons`` (N,), numbered from 0 without gaps; the result (P,).
+    Args:
+        table: All rows, with all columns.
+        persons: The person of each row, (N,), numbered from 0 without gaps.
     """
     contents: defaultdict[int, int] = defaultdict(int)
     rows = zip(*(table.columns[name] for name in sorted(table.columns)), strict=True)
     for person, row in zip(persons.tolist(), rows, strict=True):
         contents[person] += _hash("\0".join(row))
+
     buckets = np.empty(len(contents), dtype=np.int64)
     copies: Counter[int] = Counter()
     for person, content in contents.items():
@@ -98,7 +105,7 @@ def _hash(text: str) -> int:
 
 
 def sketch_sets(buckets: Indices, sets: Indices, count: int) -> str:
-    """Return the sketches of ``count`` sets, from each person's bucket and set. **Shapes**: (P,) each."""
+    """Return the sketches of ``count`` sets, from each person's bucket and set, (P,) each."""
     return encode_sketches(np.bincount(sets * BUCKETS + buckets, minlength=count * BUCKETS))
 
 
@@ -113,6 +120,7 @@ def discloses_few(earlier: Sketches, new: Sketches, min_patients: int) -> bool:
     after = _find_basis(np.concatenate([earlier, new]))
     leverage = (after**2).sum(1)
     gain = leverage - (before**2).sum(1)
+
     # The leverages of a vector's buckets add up to at least 1.
     starts = np.flatnonzero((leverage * (min_patients - 1) > 1 - _ZERO) & (gain > _ZERO))
     for start in starts[np.argsort(-gain[starts])][:_MOST_STARTS]:
@@ -123,7 +131,7 @@ def discloses_few(earlier: Sketches, new: Sketches, min_patients: int) -> bool:
 
 
 def _find_basis(sketches: Sketches) -> npt.NDArray[np.float64]:
-    """Return an orthonormal basis of the span. **Shapes**: (BUCKETS, rank)."""
+    """Return an orthonormal basis of the span, (BUCKETS, rank)."""
     vectors, lengths, _ = np.linalg.svd(sketches.T.astype(float), full_matrices=False)
     return np.asarray(vectors[:, lengths > _ZERO * lengths.max(initial=0)])
 
@@ -136,18 +144,23 @@ def _count_within(basis: npt.NDArray[np.float64], buckets: list[int]) -> int:
 def _grow_support(basis: npt.NDArray[np.float64], start: int, most: int) -> list[int]:
     """Return ``start`` and the buckets, ``most`` in all, with which it comes closest to a vector of the span.
 
-    **Source**: orthogonal least squares of Chen, Billings and Luo 1989, on what the span leaves of each bucket.
+    This is orthogonal least squares (Chen, Billings and Luo 1989), on what the span leaves of each bucket.
     """
 
     def find_residual(bucket: int) -> npt.NDArray[np.float64]:
         return np.asarray((np.arange(BUCKETS) == bucket) - basis @ basis[bucket])
 
     buckets = [start]
-    while len(buckets) < most and (residual := find_residual(start))[start] > _ZERO:
+    while len(buckets) < most:
+        residual = find_residual(start)
+        if residual[start] <= _ZERO:
+            break
+
         scores = residual**2 / np.maximum(1 - (basis**2).sum(1), _ZERO)
         scores[start] = 0
         if scores.max() <= _ZERO:
             break
+
         buckets.append(int(scores.argmax()))
         added = find_residual(buckets[-1])
         basis = np.column_stack([basis, added / np.linalg.norm(added)])

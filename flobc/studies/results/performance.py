@@ -68,37 +68,39 @@ def measure_outcomes(
 ) -> Performance | Withheld:
     """Return the performance of predictions, or why there is none.
 
-    ``alone`` are the predictions of the site's own model for the same rows. **Shapes**: ``persons`` (N,).
+    Args:
+        outcomes: The model's predictions for N rows, with the observed outcomes.
+        persons: The patient of each row, (N,).
+        min_patients: The site's threshold.
+        alone: The predictions of the site's own model for the same rows, if it has one.
     """
     if not np.isfinite(outcomes.predicted).all():
         return "undefined"
     kind = _find_kind(outcomes)
     if withheld := _judge_predictions(kind, outcomes, persons, min_patients):
         return withheld
+
     limited = _limit(outcomes, persons, min_patients)
     if kind == "number" and shows_few_patients(limited.observed, persons, min_patients):
         return "few_events"
+
     calibration = _calibrate(kind, limited)
     groups = _list_groups(calibration, persons, min_patients)
     has_events = _count_smallest_cell(calibration.observed, persons) >= min_patients
     if kind in ("binary", "survival") and not has_events:
         return "few_events"
-    own = _discriminate(kind, limited) | (calibration.statistics if has_events else {})
-    constant = _answer_constantly(kind, limited)
-    other: Statistics = {}
+
+    of_model = _discriminate(kind, limited)
+    if has_events:
+        of_model |= calibration.statistics
+    of_alone: Statistics = {}
     if alone is not None and np.isfinite(alone.predicted).all() and not _reveals_class(alone, persons, min_patients):
-        other = _discriminate(kind, _limit(alone, persons, min_patients))
+        of_alone = _discriminate(kind, _limit(alone, persons, min_patients))
 
-    def subtract(name: MetricName, others: Statistics) -> Estimate | None:
-        return (own[name] - others[name]).estimate(persons) if name in others else None
-
-    metrics = {
-        name: Metric(model=estimate, minus_constant=subtract(name, constant), minus_alone=subtract(name, other))
-        for name, statistic in own.items()
-        if (estimate := statistic.estimate(persons)) is not None
-    }
+    metrics = _estimate_metrics(of_model, _answer_constantly(kind, limited), of_alone, persons)
     if METRICS[kind][0] not in metrics:
         return "undefined"
+
     events, event_class = _count_events(kind, outcomes, persons)
     is_same = np.array_equal(limited.observed, outcomes.observed) and (limited.predicted == outcomes.predicted).all()
     return Performance(
@@ -112,6 +114,24 @@ def measure_outcomes(
     )
 
 
+def _estimate_metrics(
+    of_model: Statistics, of_constant: Statistics, of_alone: Statistics, persons: Indices
+) -> dict[MetricName, Metric]:
+    """Return each metric that the rows define, with its differences from the constant answer and the site alone."""
+
+    def subtract(name: MetricName, rival: Statistics) -> Estimate | None:
+        return (of_model[name] - rival[name]).estimate(persons) if name in rival else None
+
+    metrics: dict[MetricName, Metric] = {}
+    for name, statistic in of_model.items():
+        estimate = statistic.estimate(persons)
+        if estimate is not None:
+            metrics[name] = Metric(
+                model=estimate, minus_constant=subtract(name, of_constant), minus_alone=subtract(name, of_alone)
+            )
+    return metrics
+
+
 def estimate_expected_events(outcomes: Outcomes, persons: Indices) -> Estimate | None:
     """Return the sum of the predicted risks, if the outcome has two classes and each patient one row (RESULTS-16)."""
     if _find_kind(outcomes) != "binary" or count_persons(persons) < len(persons):
@@ -120,12 +140,14 @@ def estimate_expected_events(outcomes: Outcomes, persons: Indices) -> Estimate |
 
 
 def _judge_predictions(kind: OutcomeKind, outcomes: Outcomes, persons: Indices, min_patients: int) -> Withheld:
-    """The metrics of few different predictions amount to their table with the outcome. It must have no few count."""
+    """Return why the metrics of these predictions must be withheld, or an empty text."""
     needed = count_needed_for_mean(min_patients)
     if count_persons(persons) < needed:
         return "few_patients"
     if _reveals_class(outcomes, persons, min_patients):
         return "few_events"
+
+    # The metrics of few different predictions amount to their table with the outcome. It must have no small count.
     alike = _number_predictions(outcomes.predicted)
     if alike.max() + 1 >= needed:
         return ""
@@ -140,7 +162,10 @@ def _judge_predictions(kind: OutcomeKind, outcomes: Outcomes, persons: Indices, 
 
 
 def _reveals_class(outcomes: Outcomes, persons: Indices, min_patients: int) -> bool:
-    """The accuracy of nearly constant answers counts their class, which may be few, or be hidden to protect another."""
+    """Return whether the answers are nearly constant, while some class has few patients.
+
+    Their accuracy then counts the class that they name, which may be small, or be hidden to protect another.
+    """
     if _find_kind(outcomes) != "classes":
         return False
     answers = outcomes.predicted.argmax(1)
@@ -149,7 +174,7 @@ def _reveals_class(outcomes: Outcomes, persons: Indices, min_patients: int) -> b
 
 
 def _number_predictions(predicted: Array) -> Indices:
-    """Return the same number, from 0 on, for rows with the same prediction. **Shapes**: (N,) or (N, classes)."""
+    """Return the same number, from 0 on, for rows with the same prediction. These are (N,) or (N, classes)."""
     scores = predicted
     if predicted.ndim > 1:  # with irrational factors, different logits have different sums
         scores = (predicted - predicted[:, :1]) @ np.sin(np.arange(predicted.shape[1]))
@@ -163,7 +188,7 @@ def _find_kind(outcomes: Outcomes) -> OutcomeKind:
 
 
 def _limit(outcomes: Outcomes, persons: Indices, min_patients: int) -> Outcomes:
-    """Only numbers need this, because the other metrics come from ranks and probabilities."""
+    """Winsorise numeric outcomes. The other kinds need no limit: their metrics come from ranks and probabilities."""
     if outcomes.kind != "number":
         return outcomes
     predicted = limit_outliers(outcomes.predicted, persons, min_patients)
@@ -171,6 +196,7 @@ def _limit(outcomes: Outcomes, persons: Indices, min_patients: int) -> Outcomes:
 
 
 def _count_events(kind: OutcomeKind, outcomes: Outcomes, persons: Indices) -> tuple[int | None, int | None]:
+    """Return the number of patients with the event, and the event's class. A numeric outcome has neither."""
     if kind == "number":
         return None, None
     labels = outcomes.observed[:, 1] if kind == "survival" else outcomes.observed
@@ -186,7 +212,9 @@ def _discriminate(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
         return {"c_index": estimators.compute_concordance(predicted, observed[:, 0], observed[:, 1] == 1)}
     if kind == "number":
         return {"r2": estimators.compute_r2(predicted, observed), "mae": compute_mean(np.abs(observed - predicted))}
-    errors = (special.softmax(predicted, axis=1) - (observed[:, None] == np.arange(predicted.shape[1]))) ** 2
+
+    one_hot = observed[:, None] == np.arange(predicted.shape[1])
+    errors = (special.softmax(predicted, axis=1) - one_hot) ** 2
     if kind == "binary":
         auc = estimators.compute_auc(predicted[:, 1] - predicted[:, 0], observed == 1)
         return {"auc": auc, "brier": compute_mean(errors[:, 1])}
@@ -209,21 +237,25 @@ def _answer_constantly(kind: OutcomeKind, outcomes: Outcomes) -> Statistics:
 def _calibrate(kind: OutcomeKind, outcomes: Outcomes) -> _Calibration:
     predicted = outcomes.predicted
     observed = outcomes.observed
+
     if kind == "number":
         slope = estimators.compute_linear_slope(predicted, observed)
         error = compute_mean(observed - predicted)
         return _Calibration(predicted, predicted, observed, observed, {"slope": slope, "mean_error": error})
+
     if kind == "survival":
-        rows = (predicted, observed[:, 0], observed[:, 1] == 1)
-        expected = estimators.compute_expected_events(*rows)
-        return _Calibration(
-            predicted, expected, rows[2], rows[2] - expected, {"slope": estimators.compute_cox_slope(*rows)}
-        )
+        times = observed[:, 0]
+        is_event = observed[:, 1] == 1
+        expected = estimators.compute_expected_events(predicted, times, is_event)
+        slope = estimators.compute_cox_slope(predicted, times, is_event)
+        return _Calibration(predicted, expected, is_event, is_event - expected, {"slope": slope})
+
     # Of several classes, the event is that the most probable one is right.
     ordered = predicted if kind == "binary" else np.sort(predicted, axis=1)
     is_event = observed == (1 if kind == "binary" else predicted.argmax(1))
     logits = ordered[:, -1] - special.logsumexp(ordered[:, :-1], axis=1)
     risks = special.expit(logits)
+
     slope = estimators.compute_logistic_slope(logits, is_event)
     ratio = estimators.compute_ratio(is_event, risks)
     return _Calibration(logits, risks, is_event, is_event, {"slope": slope, "observed_expected": ratio})
@@ -251,6 +283,7 @@ def _list_groups(calibration: _Calibration, persons: Indices, min_patients: int)
     for stop in range(1, count + 1):
         if is_enough((edges[-1] <= quantile) & (quantile < stop)) and (stop == count or is_enough(quantile >= stop)):
             edges.append(stop)
+
     groups = []
     for start, stop in pairwise(edges):
         rows = (start <= quantile) & (quantile < stop)
@@ -270,6 +303,7 @@ def resample(compute: Callable[[Indices], float], persons: Indices, resamples: i
     order = np.argsort(persons, kind="stable")
     _, starts, sizes = np.unique(persons[order], return_index=True, return_counts=True)
     generator = np.random.default_rng(0)
+
     values = [compute(np.arange(len(persons)))]
     for _ in range(resamples):
         drawn = generator.integers(len(starts), size=len(starts))
@@ -295,6 +329,7 @@ class OwnMetric:
         self._name = name
         self._examples = examples
         self._persons = persons
+
         affordable = _RESAMPLING_BUDGET // (len(examples) * task.model_info().total_size)
         if isinstance(examples, DatasetExamples):  # reading them may cost more than the model
             affordable = 0
@@ -308,16 +343,20 @@ class OwnMetric:
         examples = self._examples
         if not math.isfinite(self._compute(vector, examples)):
             return None
+
         patients = count_persons(self._persons)
         values = self._resample(vector, examples)
-        if (estimate := summarise_resamples(values, patients)) is None:
+        estimate = summarise_resamples(values, patients)
+        if estimate is None:
             return None
+
         minus_chance = None
         if with_chance and not isinstance(examples, DatasetExamples):
             shuffled = Examples(examples.features, np.random.default_rng(0).permutation(examples.labels))
             differences = values - self._resample(vector, shuffled)
             # Without any difference, the task reads no labels.
             minus_chance = summarise_resamples(differences, patients) if differences.any() else None
+
         minus_alone = None if alone is None else summarise_resamples(values - self._resample(alone, examples), patients)
         return Metric(model=estimate, minus_constant=minus_chance, minus_alone=minus_alone)
 

@@ -1,6 +1,6 @@
 """Compute 95 % confidence intervals, and pool the estimates of sites (RESULTS-10).
 
-**Theory of operation.** Two questions have two answers. :func:`pool` says how the model does at *these* sites: it is
+Theory of operation: two questions have two answers. :func:`pool` says how the model does at *these* sites: it is
 their mean, weighted by patients, and its interval holds however much they differ. :func:`fit_random_effects` says how
 much they differ, and what to expect at other sites. With few sites its intervals are very wide, as they should be.
 """
@@ -104,7 +104,7 @@ class RandomEffects:
 
 
 def get_scale(metric: MetricName) -> Scale:
-    """Return the scale of a metric's intervals. **Source**: Snell et al. 2018."""
+    """Return the scale of a metric's intervals (Snell et al. 2018)."""
     return _SCALES.get(metric, LINEAR)
 
 
@@ -116,10 +116,10 @@ def get_outcome_scale(kind: OutcomeKind) -> Scale:
 def compute_interval(estimate: Estimate, scale: Scale = LINEAR, tests: int = 1) -> Interval:
     """Return an estimate with its interval. One without any spread, such as an AUC of 1, has none.
 
-    The intervals of this many ``tests`` hold together in 95 % of the studies. **Source**: Bonferroni's inequality.
+    The intervals of this many ``tests`` hold together in 95 % of the studies, by Bonferroni's inequality.
     """
     converted = scale.convert(estimate)
-    ends = converted and scale.surround(*converted, estimate.degrees, tests)
+    ends = None if converted is None else scale.surround(*converted, estimate.degrees, tests)
     return Interval(estimate.value, ends, count_decimals(estimate.error) if estimate.error else None)
 
 
@@ -130,7 +130,7 @@ def fit_observed_expected(sites: Sequence[EventCount], tests: int = 1) -> Interv
     Each site's events are binomial, and the odds of all sites are off by one factor. Patients with different risks vary
     less than that, so the interval is a little too wide. :func:`compute_interval` explains ``tests``.
 
-    **Source**: the likelihood of grouped data (Heitjan 1989), with the interval of its ratio.
+    This uses the likelihood of grouped data (Heitjan 1989), and the likelihood-ratio interval.
     """
     patients, expected, fewest, most = np.array(sites, dtype=float).T
     logits = special.logit(np.clip(expected / patients, _LEAST_RISK, 1 - _LEAST_RISK))
@@ -161,14 +161,16 @@ def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:
     """Return the mean of the sites' estimates, weighted by their patients.
 
     Weights by variance would favour a site whose AUC is high by chance, because its variance is then low.
-    **Source**: Laird and Mosteller 1990; Satterthwaite 1946 for the degrees of freedom.
+    The mean follows Laird and Mosteller 1990, and its degrees of freedom Satterthwaite 1946.
     """
     weights = np.array(patients) / sum(patients)
     values = np.array([each.value for each in estimates])
+    value = float(np.clip(math.fsum(weights * values), values.min(), values.max()))
+
     variances = (weights * [each.error for each in estimates]) ** 2
     shares = variances / variances.sum() if variances.any() else weights
     degrees = 1 / (shares**2 / [each.degrees for each in estimates]).sum()
-    value = float(np.clip(math.fsum(weights * values), values.min(), values.max()))
+
     # The bounds of a site's statistics need not hold for a sum.
     return Estimate.model_construct(value=value, error=math.sqrt(variances.sum()), degrees=max(1, round(degrees)))
 
@@ -177,9 +179,9 @@ def pool(estimates: Sequence[Estimate], patients: Sequence[int]) -> Estimate:
 def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEffects | None:
     """Return the meta-analysis, or None unless there are several estimates and each has an interval.
 
-    **Source**: REML with the interval of Hartung and Knapp, as Debray et al. 2017 advise for prediction models;
-    Knapp and Hartung 2003 for its truncation (``test="adhoc"`` in metafor);
-    Higgins et al. 2009 for the prediction interval.
+    The fit is REML with the interval of Hartung and Knapp, as Debray et al. 2017 advise for prediction models. That
+    interval is truncated as in Knapp and Hartung 2003 (``test="adhoc"`` in metafor). The prediction interval is that of
+    Higgins et al. 2009.
     """
     converted = list(filter(None, map(scale.convert, estimates)))
     count = len(converted)
@@ -200,22 +202,26 @@ def fit_random_effects(estimates: Sequence[Estimate], scale: Scale) -> RandomEff
     weights, mean, squares = weigh(between)
     # Sites that agree by chance must not promise more than their own errors allow.
     variance = max(1, squares / (count - 1)) / weights.sum()
+
     fixed, _, cochran = weigh(0)
     within = (count - 1) * fixed.sum() / (2 * np.triu(np.outer(fixed, fixed), 1).sum())
+
     value = float(scale.invert(mean))
     prediction = None
     if count >= _FEWEST_FOR_PREDICTION:
         prediction = Interval(value, scale.surround(mean, math.sqrt(between + 1 / weights.sum()), count - 2))
+
     return RandomEffects(
-        Interval(value, scale.surround(mean, math.sqrt(variance), count - 1)),
-        prediction,
-        math.sqrt(between),
-        float(between / (between + within)),
-        float(special.chdtrc(count - 1, cochran)),
+        mean=Interval(value, scale.surround(mean, math.sqrt(variance), count - 1)),
+        prediction=prediction,
+        tau=math.sqrt(between),
+        i_squared=float(between / (between + within)),
+        p_value=float(special.chdtrc(count - 1, cochran)),
     )
 
 
 def _minimise(function: Callable[[float], float], largest: float) -> float:
+    """Return where a function is least between 0 and ``largest``: first on ``_GRID``, and then exactly."""
     best = int(np.argmin([function(largest * share) for share in _GRID]))
     if not best:
         return 0.0

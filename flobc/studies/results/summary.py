@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -47,6 +47,32 @@ _WITHHELD = {
     "few_events": "withheld: too few patients with or without the event",
     "undefined": "the model's outputs define no metric",
 }
+_SITE_CAUTIONS: tuple[tuple[Callable[[SiteResult, SiteFigures], object], str], ...] = (
+    (
+        lambda _, figures: figures.withheld == "few_alike",
+        "At {}, the model's inputs have so few combinations that its metrics would reveal patients; merge rare "
+        "values, or measure more patients.",
+    ),
+    (
+        lambda site, figures: figures.performance and site.may_have_trained,
+        "The rows of {} may have trained the model, so their metrics may be too good, and are not pooled.",
+    ),
+    (
+        lambda _, figures: figures.performance and figures.rows == "test" and figures.flow.has_shared_patients,
+        "At {}, test patients also have rows that trained or chose the model, so the metrics may be too good; "
+        "repeat this with --group-by.",
+    ),
+    (
+        lambda _, figures: figures.performance and figures.rows == "validation",
+        "At {}, the script measured the examples that also chose the model, so the metrics may be too good.",
+    ),
+    (
+        lambda _, figures: figures.performance and figures.performance.is_winsorised,
+        "At {}, extreme outcomes or predictions were winsorised to protect single patients, so the real errors "
+        "may be larger, and there is no verdict on calibration.",
+    ),
+)
+"""When a caution applies to a site, and its sentence with a place for the sites' names."""
 _SAFE_THRESHOLDS = 4
 """A site with this many times ``min_patients`` events would hardly ever have too few, so it was not selected."""
 _HANDFUL = 30
@@ -69,14 +95,11 @@ def show_numbers(*values: float, decimals: int | None = None) -> list[str]:
 def show_value_and_ends(interval: Interval) -> list[str]:
     """Return an interval's numbers. An end that would round to 0 keeps one digit, because its sign is a verdict."""
     ends = interval.ends or ()
-    value, *texts = show_numbers(interval.value, *ends, decimals=interval.decimals)
-    return [
-        value,
-        *(
-            show_numbers(end, decimals=count_decimals(abs(end)))[0] if end and not float(text) else text
-            for end, text in zip(ends, texts, strict=True)
-        ),
-    ]
+    texts = show_numbers(interval.value, *ends, decimals=interval.decimals)
+    for place, end in enumerate(ends, 1):
+        if end and not float(texts[place]):
+            (texts[place],) = show_numbers(end, decimals=count_decimals(abs(end)))
+    return texts
 
 
 def show_interval(interval: Interval, prefix: str = "") -> str:
@@ -132,11 +155,14 @@ class Line:
         own = self.estimate(metric)
         if own is None or self.narrow(metric, rival).measured != self.measured:
             return None
-        if rival == "minus_constant" and (chance := CHANCE.get(metric)) is not None:  # so that both intervals agree
-            return replace(
-                own, value=own.value - chance, ends=own.ends and (own.ends[0] - chance, own.ends[1] - chance)
-            )
-        return compute_interval(pool([getattr(each.metrics[metric], rival) for each in self.measured], self._weights))
+
+        chance = CHANCE.get(metric)
+        if rival == "minus_constant" and chance is not None:  # shift the model's interval, so that both agree
+            ends = None if own.ends is None else (own.ends[0] - chance, own.ends[1] - chance)
+            return replace(own, value=own.value - chance, ends=ends)
+
+        differences = [getattr(each.metrics[metric], rival) for each in self.measured]
+        return compute_interval(pool(differences, self._weights))
 
     def fit_random_effects(self, metric: MetricName) -> RandomEffects | None:
         """Return the meta-analysis of the sites, if all have the metric with an interval."""
@@ -193,11 +219,15 @@ class Stratum:
 
 
 def _count_events(figures: SiteFigures) -> EventCount | None:
-    """Test rows will not do. They are drawn within each class, so their events are not binomial."""
+    """Return a site's expected events and the bounds of its observed ones, or None if its report does not allow it.
+
+    Test rows will not do. They are drawn within each class, so their events are not binomial.
+    """
     patients = figures.flow.patients
     cells = figures.outcome.cells if figures.outcome else ()
     if not patients or figures.rows != "all" or figures.flow.has_repeated_rows or len(cells) != 2:
         return None
+
     others, events = cells
     few = min(figures.min_patients - 1, patients)
     if events.count is not None:
@@ -206,6 +236,7 @@ def _count_events(figures: SiteFigures) -> EventCount | None:
         bounds = (1, few) if events.is_few else (patients - few, patients - 1)
     else:
         return None
+
     if figures.performance is None:
         expected = figures.expected_events
         return None if expected is None else EventCount(patients, expected.value, *bounds)
@@ -225,11 +256,13 @@ class PerformanceSummary:
         reported = [site.figures.performance for site in results.sites if site.figures and site.figures.performance]
         usual = Counter(map(_identify, reported)).most_common(1)
         self.measured = [each for each in reported if _identify(each) == usual[0][0]]
+
         self.kind: OutcomeKind = self.measured[0].kind if self.measured else "other"
         self.main = METRICS[self.kind][0]
         self.metrics = [name for name in METRICS[self.kind] if any(name in each.metrics for each in self.measured)]
         owns = Counter((each.own_name, each.is_higher_better) for each in self.measured if "own" in each.metrics)
         self._own_name, self._is_own_higher_better = owns.most_common(1)[0][0] if owns else ("", None)
+
         self.constant = "shuffled outcomes" if self.kind == "other" else "the constant answer"
         self.is_of_script = {site.figures.rows for site in results.sites if site.figures} == {"validation"}
         self.strata = self._list_strata()
@@ -247,20 +280,24 @@ class PerformanceSummary:
     def judge(self, line: Line, metric: MetricName, rival: Rival) -> Verdict | None:
         """Return how the model compares with a rival at the sites that compared them; None if that is unknown."""
         difference = line.narrow(metric, rival).compare(metric, rival)
-        is_higher_better = self._is_own_higher_better if metric == "own" else metric not in ("brier", "mae")
         if difference is None:
             return None
         low, high = difference.ends or (difference.value, difference.value)
         if low <= 0 <= high:
             return "unclear"
-        return None if is_higher_better is None else "better" if (low > 0) == is_higher_better else "worse"
+
+        is_higher_better = self._is_own_higher_better if metric == "own" else metric not in ("brier", "mae")
+        if is_higher_better is None:
+            return None
+        return "better" if (low > 0) == is_higher_better else "worse"
 
     def list_headlines(self) -> list[str]:
         """Return the result: one sentence for the sites that trained, and one for external sites."""
         if self.results.kind == "description":
             return [self._count_patients()]
+
         sentences = [
-            self._warn_of_size(stratum.pooled) + self._state(stratum)
+            self._warn_of_size(stratum.pooled) + self._state_result(stratum)
             for stratum in self.strata
             if stratum.pooled.measured
         ]
@@ -270,62 +307,70 @@ class PerformanceSummary:
 
     def list_cautions(self) -> list[str]:
         """Return what a reader of the headlines must also know."""
-        sites = self.results.sites
-        reasons = {line.name: line.gap for stratum in self.strata for line in stratum.sites}
-        if self.results.kind == "description":
-            reasons = {site.name: describe_gap(site) for site in sites}
-        gaps = [
-            f"{', '.join(name for name in reasons if reasons[name] == gap)} ({gap})"
-            for gap in dict.fromkeys(filter(None, reasons.values()))
-        ]
         cautions = [sentence for stratum in self.strata for sentence in self._doubt_calibration(stratum)]
-        measured = [(site, site.figures) for site in sites if site.figures and site.figures.performance]
+
         lines = [line for stratum in self.strata if len(stratum.pooled.measured) > 1 for line in stratum.sites]
-        named = {
-            f"At {{}}, the model does worse than {self.constant}.": [
-                line.name for line in lines if self.judge(line, self.main, "minus_constant") == "worse"
-            ],
-            "The result lacks {}.": gaps,
-            "At {}, the model's inputs have so few combinations that its metrics would reveal patients; merge rare "
-            "values, or measure more patients.": [
-                site.name for site in sites if site.figures and site.figures.withheld == "few_alike"
-            ],
-            "The rows of {} may have trained the model, so their metrics may be too good, and are not pooled.": [
-                site.name for site, _ in measured if site.may_have_trained
-            ],
-            "At {}, test patients also have rows that trained or chose the model, so the metrics may be too good; "
-            "repeat this with --group-by.": [
-                site.name for site, figures in measured if figures.rows == "test" and figures.flow.has_shared_patients
-            ],
-            "At {}, the script measured the examples that also chose the model, so the metrics may be too good.": [
-                site.name for site, figures in measured if figures.rows == "validation"
-            ],
-            "At {}, extreme outcomes or predictions were winsorised to protect single patients, so the real errors "
-            "may be larger, and there is no verdict on calibration.": [
-                site.name for site, each in measured if each.performance and each.performance.is_winsorised
-            ],
-        }
-        return cautions + [text.format(", ".join(names)) for text, names in named.items() if names]
+        worse = [line.name for line in lines if self.judge(line, self.main, "minus_constant") == "worse"]
+        if worse:
+            cautions.append(f"At {', '.join(worse)}, the model does worse than {self.constant}.")
+        if gaps := self._list_gaps():
+            cautions.append(f"The result lacks {', '.join(gaps)}.")
+
+        for applies, template in _SITE_CAUTIONS:
+            names = [site.name for site in self.results.sites if site.figures and applies(site, site.figures)]
+            if names:
+                cautions.append(template.format(", ".join(names)))
+        return cautions
+
+    def _list_gaps(self) -> list[str]:
+        """Return each reason for a missing result, after the names of the sites that have it."""
+        if self.results.kind == "description":
+            reasons = {site.name: describe_gap(site) for site in self.results.sites}
+        else:
+            reasons = {line.name: line.gap for stratum in self.strata for line in stratum.sites}
+
+        names_by_reason: dict[str, list[str]] = {}
+        for name, reason in reasons.items():
+            if reason:
+                names_by_reason.setdefault(reason, []).append(name)
+        return [f"{', '.join(names)} ({reason})" for reason, names in names_by_reason.items()]
 
     def _list_strata(self) -> list[Stratum]:
-        external = ("External sites", "that did not train the model")
-        if self.results.kind == "leave-one-site-out":
-            external = ("Each site, left out of training in turn", "left out of training in turn")
-        kinds = (("Sites that trained", "that trained the model"), external, ("Rows that may have trained it", ""))
-        members: list[list[SiteResult]] = [[], [], []]
+        internal = []
+        external = []
+        doubtful = []
         for site in self.results.sites:
+            if site.may_have_trained:
+                doubtful.append(site)
             # A site without statistics may be marked neither way, although no site of such a study trains.
-            is_external = site.is_external or (site.figures is None and self.results.kind != "training")
-            members[2 if site.may_have_trained else is_external].append(site)
-        return [self._build_stratum(*kind, sites) for kind, sites in zip(kinds, members, strict=True) if sites]
+            elif site.is_external or (site.figures is None and self.results.kind != "training"):
+                external.append(site)
+            else:
+                internal.append(site)
+
+        if self.results.kind == "leave-one-site-out":
+            external_title = "Each site, left out of training in turn"
+            external_clause = "left out of training in turn"
+        else:
+            external_title = "External sites"
+            external_clause = "that did not train the model"
+
+        strata = [
+            self._build_stratum("Sites that trained", "that trained the model", internal),
+            self._build_stratum(external_title, external_clause, external),
+            self._build_stratum("Rows that may have trained it", "", doubtful),
+        ]
+        return [stratum for stratum in strata if stratum.sites]
 
     def _build_stratum(self, title: str, clause: str, sites: list[SiteResult]) -> Stratum:
-        reports = (
-            each
-            for each in (site.figures for site in sites if site.figures and clause)
-            if (each.performance in self.measured if each.performance else each.withheld == "few_events")
-        )
-        return Stratum(title, clause, tuple(map(self._build_line, sites)), tuple(reports))
+        def counts(figures: SiteFigures) -> bool:
+            if figures.performance is None:
+                return figures.withheld == "few_events"
+            return figures.performance in self.measured
+
+        lines = tuple(map(self._build_line, sites))
+        reports = tuple(site.figures for site in sites if site.figures and counts(site.figures)) if clause else ()
+        return Stratum(title, clause, lines, reports)
 
     def _build_line(self, site: SiteResult) -> Line:
         if site.figures is None:
@@ -349,33 +394,36 @@ class PerformanceSummary:
             counts["events"] = line.events
             if self.kind == "binary":
                 counts["patients without the event"] = line.patients - line.events
+
         scarce = min(counts, key=counts.__getitem__)
         return f"This result rests on only {counts[scarce]} {scarce}. " if counts[scarce] < _HANDFUL else ""
 
-    def _state(self, stratum: Stratum) -> str:
+    def _state_result(self, stratum: Stratum) -> str:
         line = stratum.pooled
         estimate = line.estimate(self.main)
         assert estimate is not None  # Performance requires the main metric
         unit = "validation examples" if self.is_of_script else "test patients"
-        figure = (
+        result = (
             f"{self.get_title(self.main)} was {show_interval(estimate, '95 % CI ')} in {line.patients:,} {unit} "
             f"at {show_count(len(line.measured), 'site')} {stratum.clause}"
         )
+
         compared = len(line.narrow(self.main, "minus_constant").measured)
         rival = "with shuffled outcomes" if self.kind == "other" else self.constant
         if compared < len(line.measured):
             rival += f" (compared at {_show_part(compared, len(line.measured))})"
+
         verdict = self.judge(line, self.main, "minus_constant")
         is_worse = self.judge(line, "brier", "minus_constant") == "worse"
         brier = "its predicted risks are worse than the constant answer (Brier score)"
         if verdict is None:
-            return f"The {figure}; it could not be compared with a constant answer."
+            return f"The {result}; it could not be compared with a constant answer."
         if verdict == "better":
-            return f"The {figure}, but {brier}." if is_worse else f"The {figure}, which is better than {rival}."
+            return f"The {result}, but {brier}." if is_worse else f"The {result}, which is better than {rival}."
         if verdict == "worse":
-            return f"For these patients nothing was learnt: the {figure}, which is worse than {rival}."
+            return f"For these patients nothing was learnt: the {result}, which is worse than {rival}."
         return (
-            f"As far as these patients show, nothing was learnt: the {figure}, which is not clearly better than "
+            f"As far as these patients show, nothing was learnt: the {result}, which is not clearly better than "
             f"{rival}{f', and {brier}' if is_worse else ''}."
         )
 
@@ -383,10 +431,15 @@ class PerformanceSummary:
         line = stratum.pooled
         # Winsorising moves the slope and the mean error. Its own caution says that there is no verdict.
         is_intact = not any(each.is_winsorised for each in line.measured)
-        found = {metric: each for metric in _IDEAL if is_intact and (each := line.estimate(metric))}
+        found: dict[MetricName, Interval] = {}
+        for metric in _IDEAL:
+            if is_intact and (estimate := line.estimate(metric)):
+                found[metric] = estimate
         overall = stratum.estimate_overall_ratio()
         if overall is not None:
             found["observed_expected"] = overall
+
+        # The verdict uses wider intervals than the sentence shows, because several metrics are tested at once.
         tested = {metric: line.estimate(metric, tests=len(found)) for metric in found}
         if overall is not None:
             tested["observed_expected"] = stratum.estimate_overall_ratio(tests=len(found))
@@ -395,6 +448,7 @@ class PerformanceSummary:
             for metric, each in tested.items()
             if each and each.ends and not each.ends[0] <= _IDEAL[metric] <= each.ends[1]
         ]
+
         if faults:
             yield f"Predictions are miscalibrated at the sites {stratum.clause}: {', and '.join(faults)}."
         if overall is not None:

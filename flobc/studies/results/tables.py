@@ -63,14 +63,21 @@ class ResultTable:
     def encode_csv(self) -> bytes:
         """Return the table with three columns for each interval, and without any text that reads as a formula."""
         wide = {place for row in self.rows for place, cell in enumerate(row.cells) if isinstance(cell, Interval)}
-        titles = ["Section", self.titles[0]]
+        titles = []
         for place, title in enumerate(self.titles[1:]):
-            titles += [title, f"{title} lower", f"{title} upper"] if place in wide else [title]
-        lines = [[*titles, "Gap"]]
+            titles.append(title)
+            if place in wide:
+                titles += [f"{title} lower", f"{title} upper"]
+
+        lines = [["Section", self.titles[0], *titles, "Gap"]]
         for row in self.rows:
             texts = [text for place, cell in enumerate(row.cells) for text in _spread(cell, 3 if place in wide else 1)]
-            texts = [""] * (len(titles) - 2) + texts[:1] if row.style == "gap" else [*texts, ""]
-            lines.append([row.section, row.name, *texts])
+            if row.style == "gap":
+                blanks = [""] * len(titles)
+                lines.append([row.section, row.name, *blanks, texts[0]])
+            else:
+                lines.append([row.section, row.name, *texts, ""])
+
         used = [place for place in range(len(lines[0])) if any(line[place] for line in lines[1:])]
         file = io.StringIO()
         csv.writer(file, lineterminator="\n").writerows([_defuse(line[place]) for place in used] for line in lines)
@@ -83,6 +90,7 @@ def _spread(cell: Value, width: int) -> list[str]:
 
 
 def _defuse(text: str) -> str:
+    """Put an apostrophe wherever a spreadsheet would begin a formula. Negative numbers stay as they are."""
     return text if _NUMBERS.fullmatch(text) else _FORMULA.sub(r"\1'", text)
 
 
@@ -109,14 +117,18 @@ def build_tables(summary: PerformanceSummary) -> dict[str, ResultTable]:
 
 def _add(bounds: Sequence[Bounds]) -> Bounds:
     known = list(filter(None, bounds))
-    return (sum(low for low, _ in known), sum(high for _, high in known)) if len(known) == len(bounds) else None
+    if len(known) < len(bounds):
+        return None
+    return sum(low for low, _ in known), sum(high for _, high in known)
 
 
 def _show_bounds(bounds: Bounds, total: int = 0) -> str:
     if bounds is None:
         return HIDDEN
     low, high = bounds
-    return f"{low} to {high}" if low != high else f"{low} ({100 * low / total:.1f})" if total and low else str(low)
+    if low != high:
+        return f"{low} to {high}"
+    return f"{low} ({100 * low / total:.1f})" if total and low else str(low)
 
 
 def _list_described(sites: Sequence[SiteResult]) -> list[SiteFigures]:
@@ -130,13 +142,17 @@ def _name_total(sites: Sequence[SiteResult]) -> str:
 
 def _build_flow(results: Results) -> ResultTable:
     described = _list_described(results.sites)
-    steps = list(_FLOW)[: None if any(each.rows != "all" for each in described) else 3]
+    steps = list(_FLOW)
+    if all(each.rows == "all" for each in described):  # no site has divided its patients
+        steps = steps[: steps.index("train")]
+
     rows = []
     for site in results.sites:
         if site.figures is None or describe_gap(site):
             rows.append(Row("", site.name, (describe_gap(site),), "gap"))
         else:
             rows.append(Row("", site.name, tuple(_read_flow(site.figures, step)[0] for step in steps)))
+
     if len(described) > 1:
         totals = (_show_bounds(_add([_read_flow(each, step)[1] for each in described])) for step in steps)
         rows.append(Row("", _name_total(results.sites), tuple(totals), "pooled"))
@@ -144,10 +160,13 @@ def _build_flow(results: Results) -> ResultTable:
 
 
 def _read_flow(figures: SiteFigures, step: str) -> tuple[str, Bounds]:
+    """Return the text of one step of a site's flow, and the bounds of its count."""
     counts = dict(figures.flow)
     if figures.rows == "all":
         counts |= {"train": 0, "validation": 0, "test": counts["patients"]}
-    if (count := counts[step]) is not None:
+
+    count = counts[step]
+    if count is not None:
         return str(count), (count, count)
     if step in ("validation", "test"):  # either may be hidden only for the other's sake
         return HIDDEN, None
@@ -176,6 +195,7 @@ def _build_table_one(sites: Sequence[SiteResult]) -> ResultTable:
         if kind != "category":
             rows.append(build_row(section, "mean (SD)", _list_moments(found, described, kind)))
         rows += [build_row(section, *line) for line in _list_counts(found, described)]
+
     total = [_name_total(sites)] if len(described) > 1 else []
     return ResultTable(("Characteristic", *(site.name for site in sites), *total), tuple(rows))
 
@@ -189,11 +209,13 @@ def _list_counts(
         for column, figures in zip(columns, described, strict=True)
     ]
     patients = sum(each.flow.patients or 0 for each in described)
+
     for role, name in dict.fromkeys(key for site in sites for key in site):
         texts, bounds = zip(*(site.get((role, name), (ABSENT, None)) for site in sites), strict=True)
         if role == "value" or (role != "known" and _add(bounds) != (0, 0)):
             total = ABSENT if ABSENT in texts else _show_bounds(_add(bounds), patients)
-            yield name if role == "value" else f"({role})", [*texts, total]
+            label = name if role == "value" else f"({role})"
+            yield label, [*texts, total]
 
 
 def _read_cell(cell: Cell, column: Characteristic, figures: SiteFigures) -> tuple[str, Bounds]:
@@ -204,6 +226,7 @@ def _read_cell(cell: Cell, column: Characteristic, figures: SiteFigures) -> tupl
         return _show_bounds((cell.count, cell.count), patients), (cell.count, cell.count)
     if cell.is_few:
         return f"fewer than {figures.min_patients}", (1, most)
+
     few = [each.is_few for each in column.cells if each.count is None]
     rest = patients - sum(each.count or 0 for each in column.cells)
     bounds = (max(0, rest - most * sum(few)), rest - sum(few)) if few.count(False) == 1 else None
@@ -213,9 +236,10 @@ def _read_cell(cell: Cell, column: Characteristic, figures: SiteFigures) -> tupl
 def _list_moments(columns: Sequence[Characteristic | None], described: Sequence[SiteFigures], kind: str) -> list[str]:
     """Return the mean and the standard deviation at each site, and then at all."""
     texts = [_show_moments(each.moments, kind) if each and each.cells[0].count != 0 else ABSENT for each in columns]
+
     parts = []
     for column, figures in zip(columns, described, strict=True):
-        known = column and _read_cell(column.cells[0], column, figures)[1]
+        known = None if column is None else _read_cell(column.cells[0], column, figures)[1]
         if column and column.moments and known and known[0] > 1:
             parts.append((sum(known) / 2, column.moments))  # a hidden count lies within a few of this weight
         elif known != (0, 0):
@@ -257,8 +281,10 @@ def _build_row(section: str, line: Line, cells: Sequence[Value | None]) -> Row:
 
 def count_measured(summary: PerformanceSummary, line: Line) -> dict[str, str]:
     """Return a line's patients, and its events if the outcome has any, by their titles."""
-    events = {"Events": HIDDEN if line.events is None else str(line.events)}
-    return {"Patients": str(line.patients), **(events if summary.kind in ("binary", "survival") else {})}
+    counts = {"Patients": str(line.patients)}
+    if summary.kind in ("binary", "survival"):
+        counts["Events"] = HIDDEN if line.events is None else str(line.events)
+    return counts
 
 
 def _build_performance(summary: PerformanceSummary) -> ResultTable:
@@ -274,16 +300,22 @@ def _build_performance(summary: PerformanceSummary) -> ResultTable:
 def _build_heterogeneity(summary: PerformanceSummary) -> ResultTable:
     rows = []
     for stratum in summary.strata:
-        for metric in summary.metrics if len(stratum.pooled.measured) > 1 else ():
+        if len(stratum.pooled.measured) < 2:
+            continue
+
+        for metric in summary.metrics:
             name = capitalise(summary.get_title(metric))
-            if (fit := stratum.pooled.fit_random_effects(metric)) is None:
+            fit = stratum.pooled.fit_random_effects(metric)
+            if fit is None:
                 gap = _BIASED if stratum.pooled.is_biased(metric) else "a site has no interval for it"
                 rows.append(Row(stratum.title, name, (gap,), "gap"))
                 continue
+
             prediction = show_value_and_ends(fit.prediction)[1:] if fit.prediction else [ABSENT, ABSENT]
             p_value = "< 0.001" if fit.p_value < 0.001 else f"{fit.p_value:.3f}"
             spread = (*show_numbers(fit.tau), get_scale(metric).name, f"{100 * fit.i_squared:.0f}", p_value)
             rows.append(Row(stratum.title, name, (fit.mean, *prediction, *spread)))
+
     ends = ("Prediction interval lower", "Prediction interval upper")
     titles = ("Metric", "Random-effects mean", *ends, "τ", "Scale of τ", "I² (%)", "p of Q")
     return ResultTable(titles, tuple(rows))
@@ -324,6 +356,7 @@ def _compare(summary: PerformanceSummary, line: Line, metric: MetricName, rival:
     difference = line.compare(metric, rival)
     if own is None or difference is None:
         return []
+
     verdict = _VERDICTS[summary.judge(line, metric, rival)]
     decimals = min((each.decimals for each in (own, difference) if each.decimals is not None), default=None)
     return [*show_numbers(own.value, own.value - difference.value, decimals=decimals), difference, verdict]
@@ -332,6 +365,7 @@ def _compare(summary: PerformanceSummary, line: Line, metric: MetricName, rival:
 def _build_sites(summary: PerformanceSummary) -> ResultTable:
     sites = summary.results.sites
     has_signers = any(site.signer for site in sites)
+
     rows = []
     for site in sites:
         remarks = list(site.remarks)
@@ -347,5 +381,6 @@ def _build_sites(summary: PerformanceSummary) -> ResultTable:
                 remarks.append(f"table 1 lacks its last {figures.omitted_columns} columns")
         cells = (report, "; ".join(remarks) or "none")
         rows.append(Row("", site.name, (*cells, site.signer) if has_signers else cells))
+
     titles = ("Site", "Report", "Remarks")
     return ResultTable((*titles, "Signed by") if has_signers else titles, tuple(rows))
