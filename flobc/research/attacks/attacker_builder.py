@@ -35,7 +35,7 @@ from flobc.research.attacks.poisoning import (
 )
 from flobc.research.attacks.registry import ATTACKS
 
-Know = Callable[[Train], dict[str, Any] | None]
+GetKnowledge = Callable[[Train], dict[str, Any] | None]
 """Returns the context's values for an omniscient attacker, or None if no round can use its update any more."""
 _MAX_CLAIM = 2**64 - 1
 """The largest number of examples that a header can hold."""
@@ -43,14 +43,26 @@ _GARBAGE = 100
 """The deviation of the noise that replaces invalid numbers in a masked update. It fills any usual range."""
 
 
-def build_attacker(spec: TrainerSpec, context: TrainerContext, attack: Attack, know: Know | None = None) -> TrainerSpec:
-    """Return a trainer that makes this attack. An ``OmniscientAttack`` requires ``know``. **Raises** UsageError."""
+def build_attacker(
+    spec: TrainerSpec, context: TrainerContext, attack: Attack, get_knowledge: GetKnowledge | None = None
+) -> TrainerSpec:
+    """Turn an honest trainer into one that makes an attack.
+
+    Args:
+        spec: The honest trainer.
+        context: What the trainers of this process share.
+        attack: Changes the trainer's examples now, and each of its updates later.
+        get_knowledge: Tells an ``OmniscientAttack``, which requires it, what the other trainers have published.
+
+    Raises:
+        UsageError: If the attack's ``poison_examples`` fails.
+    """
     rng = np.random.Generator(np.random.PCG64(derive_seed(context.seed, "attack", spec.index)))
-    with _naming(attack):
+    with _explaining_errors(attack):
         shard = attack.poison_examples(spec.shard, rng)
         if not isinstance(shard, Examples):
             raise TypeError(f"poison_examples must return Examples, not {type(shard).__name__}")
-    return replace(spec, shard=shard, maker=_AttackingMaker(attack, spec.index, context, know))
+    return replace(spec, shard=shard, maker=_AttackingMaker(attack, spec.index, context, get_knowledge))
 
 
 @dataclass(frozen=True)
@@ -58,7 +70,7 @@ class _AttackingMaker(UpdateMaker):
     attack: Attack
     index: int
     context: TrainerContext
-    know: Know | None
+    get_knowledge: GetKnowledge | None
 
     def wants(self, duty: Train) -> bool:
         return not self.attack.is_absent
@@ -69,23 +81,35 @@ class _AttackingMaker(UpdateMaker):
     def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
         if trained.vector is None:
             return None
-        delta = self._change(duty, training, base, trained.vector - base)
+        delta = self._poison(duty, training, base, trained.vector - base)
+
         coding = self.context.engine.coding
         candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
         try:
-            return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
+            residual = training.load_residual()
+            return make_update(coding, base, delta, subtracted=None, residual=residual, candidate=candidate)
         except PayloadFault:  # an honest trainer would publish nothing, but validators must also reject garbage
-            if coding.masked is not None:  # any bytes are valid masked numbers, so garbage is noise
-                noise = np.random.default_rng(training.seed).normal(0, _GARBAGE, len(base)).astype(np.float32)
-                return make_update(coding, base, noise, None, None, candidate=None)
-            bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
-            chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, coding.codec) for each in bounds)
-            return EncodedUpdate(chunks, 0, None)
+            return self._make_garbage(base, training.seed)
 
-    def _change(self, duty: Train, training: Training, base: Vector, delta: Vector) -> Vector:
-        known = self.know(duty) if self.know is not None and isinstance(self.attack, OmniscientAttack) else {}
+    def _make_garbage(self, base: Vector, seed: int) -> EncodedUpdate:
+        """Return a payload of the right size in place of an update that cannot be encoded."""
+        coding = self.context.engine.coding
+        if coding.masked is not None:  # any bytes are valid masked numbers, so garbage is noise
+            noise = np.random.default_rng(seed).normal(0, _GARBAGE, len(base)).astype(np.float32)
+            return make_update(coding, base, noise, subtracted=None, residual=None, candidate=None)
+
+        all_bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
+        chunks = tuple(b"\xff" * count_chunk_bytes(bounds, coding.layout, coding.codec) for bounds in all_bounds)
+        return EncodedUpdate(chunks, norm=0, residual=None)
+
+    def _poison(self, duty: Train, training: Training, base: Vector, delta: Vector) -> Vector:
+        """Return the update that the attack publishes instead of ``delta``."""
+        known: dict[str, Any] | None = {}
+        if self.get_knowledge is not None and isinstance(self.attack, OmniscientAttack):
+            known = self.get_knowledge(duty)
         if known is None:
             return delta
+
         rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
         own = {
             "round": duty.base_height + 1,
@@ -97,10 +121,11 @@ class _AttackingMaker(UpdateMaker):
             "index": self.index,
             "settings": training.settings,
         }
-        with _naming(self.attack):
+        with _explaining_errors(self.attack):
             changed = self.attack.poison_update(AttackContext(**own | known))
             if np.shape(changed) != delta.shape:
                 raise ValueError(f"its update has the shape {np.shape(changed)}, not {delta.shape}")
+
         with np.errstate(over="ignore", invalid="ignore"):
             changed = np.ascontiguousarray(changed, np.float32)
             # Accomplices often send the same vector. Shipped attacks take care of that, and so does encryption.
@@ -108,8 +133,9 @@ class _AttackingMaker(UpdateMaker):
             return disguise(changed, rng) if is_exposed and changed is not delta else changed
 
     def count_examples(self, examples: int) -> int:
-        with _naming(self.attack):
-            return min(max(1, int(self.attack.claim_examples(examples))), _MAX_CLAIM)
+        with _explaining_errors(self.attack):
+            claimed = int(self.attack.claim_examples(examples))
+        return min(max(1, claimed), _MAX_CLAIM)
 
     def releases(self, header: UpdateHeader, state: ChainState) -> bool:
         can_wait = is_base_allowed(state.params.sync, header.base_height, state.height + 1)
@@ -117,7 +143,7 @@ class _AttackingMaker(UpdateMaker):
 
 
 @contextmanager
-def _naming(attack: Attack) -> Iterator[None]:
+def _explaining_errors(attack: Attack) -> Iterator[None]:
     """Context manager: turn an exception of an attack's code into one sentence."""
     try:
         yield
@@ -128,26 +154,39 @@ def _naming(attack: Attack) -> Iterator[None]:
 
 
 def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], index: int) -> Attack:
-    """Return trainer ``index``'s attack for the whole data, such as for classes that its own shard lacks.
+    """Fill in the options of an attack that depend on the whole data, such as classes that a trainer's shard lacks.
 
-    **Raises** UsageError if the attack would teach a class that the model of a person's own data does not have.
+    Args:
+        attack: The attack as the user gave it.
+        task: The task, which may know its classes.
+        get_shards: Returns the data. It is called only if the attack needs it.
+        index: The number of the attacking trainer.
+
+    Raises:
+        UsageError: If the attack would teach a class that the model of a user's own data does not have.
     """
     if isinstance(attack, Adaptive) and attack.cancel:  # vectors cancel only if their weights are equal
         shards = get_shards()
         return with_claim(attack, attack.claim * len(shards.trainers[-1]) / len(shards.trainers[index]))
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
+
     if has_capability(task, ExplainedTask):
-        count = len(list_classes(task.get_encoding()))
-        if not count:
-            raise UsageError("This attack needs classes, but the label is a number; try sign_flip.")
-        if isinstance(attack, LabelFlip) and attack.classes > count:
-            raise UsageError(f"The data has {count} classes, not {attack.classes}; use label_flip:classes={count}.")
-        if isinstance(attack, Backdoor) and attack.target >= count:
-            raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")
+        classes = len(list_classes(task.get_encoding()))
+        _validate_classes(attack, classes)
     else:
         shards = get_shards()
-        count = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
+        classes = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
+
     if isinstance(attack, LabelFlip):
-        return with_claim(replace(attack, classes=attack.classes or count), attack.claim)
+        return with_claim(replace(attack, classes=attack.classes or classes), attack.claim)
     return attack
+
+
+def _validate_classes(attack: LabelFlip | Backdoor, count: int) -> None:
+    if not count:
+        raise UsageError("This attack needs classes, but the label is a number; try sign_flip.")
+    if isinstance(attack, LabelFlip) and attack.classes > count:
+        raise UsageError(f"The data has {count} classes, not {attack.classes}; use label_flip:classes={count}.")
+    if isinstance(attack, Backdoor) and attack.target >= count:
+        raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")

@@ -5,7 +5,7 @@ reach the validators. As soon as the round would close with these and the waitin
 the attackers forge their updates from the honest ones. Their upload counts from the end of their training. So waiting
 costs them no place in a round, and makes rounds longer only under a scheme that reads arrival times.
 
-**Source**: the omniscient adversary of Blanchard and others, NeurIPS 2017 (arXiv 1703.02757), section 2.
+This is the omniscient adversary of Blanchard and others, NeurIPS 2017 (arXiv 1703.02757), section 2.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from flobc.protocol.consensus.rule_inputs import describe_arrival, describe_arri
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.context import Lazy, Update
+from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.roles.update_queue import is_open
@@ -41,6 +42,7 @@ from flobc.research.attacks.attacker_builder import build_attacker
 from flobc.research.attacks.poisoning import Attack, OmniscientAttack
 
 Seen = dict[tuple[bytes, int, int], frozenset[bytes]]
+"""The ids of the honest updates behind each forged one, by that update's trainer, base height and k."""
 
 PATIENCE_PPM = 900_000
 """Attackers wait for this share of a round's timer. Validators need the rest to fetch the updates and to vote."""
@@ -65,9 +67,18 @@ class WaitingAttacker:
 
 @dataclass
 class Adversary:
-    """All attacking trainers of a run. ``drift_ppm`` says how much faster than ``clock`` a validator's timer may be.
+    """All attacking trainers of a run.
 
-    ``seen`` collects the ids of the honest updates behind each forged one, by that update's trainer, base height and k.
+    Attributes:
+        attacks: The attack of each attacking trainer, by its number.
+        engine: Decodes updates and loads models.
+        prepared: The task, the settings and the keys of all nodes.
+        shards: The true examples of each trainer.
+        blocks: The certified blocks, for the model before a base.
+        clock: The simulation's clock.
+        drift_ppm: How much faster than ``clock`` a validator's timer may be.
+        omniscient: The numbers of the attackers that wait for the honest updates.
+        seen: What each forged update was made from.
     """
 
     attacks: Mapping[int, Attack]
@@ -81,20 +92,22 @@ class Adversary:
     def __post_init__(self) -> None:
         self.omniscient = {index for index, attack in self.attacks.items() if isinstance(attack, OmniscientAttack)}
         self.seen: Seen = {}
+
         self._keys = [identity.public_key for identity in self.prepared.trainers]
         self._arrived: dict[bytes, Payload] = {}
         self._unmasked: dict[tuple[bytes, int], bytes] = {}
         self._waiting: list[WaitingAttacker] = []
         self._known: dict[tuple[int, int], tuple[dict[str, Any], frozenset[bytes]]] = {}
-        self._examined: ChainState | None = None
+
+        self._examined: ChainState | None = None  # the last state in which ``step`` ran; None after any other change
         self._height = -1
-        self._timer: object = None
-        self._ending: object = None
+        self._timer: object = None  # identifies the round's current timer
+        self._ending: object = None  # the last timer whose deadline is near
 
     def wrap(self, spec: TrainerSpec, context: TrainerContext) -> TrainerSpec:
         """Return the trainer that runs in place of ``spec``."""
         if spec.index in self.attacks:
-            return build_attacker(spec, context, self.attacks[spec.index], partial(self._know, spec.index))
+            return build_attacker(spec, context, self.attacks[spec.index], partial(self._take_knowledge, spec.index))
         if self.omniscient and self.engine.coding.masked is not None:
             return replace(spec, maker=_WatchedMaker(spec.identity.public_key, self._unmasked))
         return spec
@@ -115,11 +128,14 @@ class Adversary:
         if not self.omniscient or state is self._examined or state.closed or state.scoring:
             return
         self._examined = state
+
         if state.height != self._height:
             self._forget_decided(state)
         self._dismiss_late(state)
         self._follow_timer(state)
-        if self._waiting and (self._ending == self._timer or self._would_close(state)):
+
+        is_deadline_near = self._ending == self._timer
+        if self._waiting and (is_deadline_near or self._would_close(state)):
             self._release(state)
 
     def _forget_decided(self, state: ChainState) -> None:
@@ -130,6 +146,7 @@ class Adversary:
                 del self._unmasked[trainer, base_height]
 
     def _dismiss_late(self, state: ChainState) -> None:
+        """Drop the attackers that have stopped, and release those whose update no round can use any more."""
         running = [attacker for attacker in self._waiting if attacker.is_running()]
         self._waiting = []
         for attacker in running:
@@ -155,8 +172,10 @@ class Adversary:
         self.clock.call_later(duration_ms * PATIENCE_PPM // (PPM + self.drift_ppm), end)
 
     def _would_close(self, state: ChainState) -> bool:
+        """Return whether the round would close with the arrived updates and those of the waiting attackers."""
         senders = [payload.header.trainer for payload in self._arrived.values()]
         senders += [self._keys[attacker.index] for attacker in self._waiting]
+
         view = replace(state.round_view, decided_trainers=tuple(sorted(set(senders))), decided_updates=len(senders))
         known = {**view.known, "updates": Lazy(self._list_expected, state)}
         return decide(state.params.sync, replace(view, known=known)) is not None
@@ -175,22 +194,30 @@ class Adversary:
         )
 
     def _release(self, state: ChainState) -> None:
+        """Show the waiting attackers the round's honest updates, and let them forge theirs."""
         waiting = sorted(self._waiting, key=lambda attacker: attacker.index)
         self._waiting = []
-        ordered = sorted(self._arrived.values(), key=lambda payload: (payload.header.base_height, payload.header.k))
-        newest = {payload.header.trainer: payload for payload in ordered}
-        arrived = {index: newest[key] for index, key in enumerate(self._keys) if key in newest}
-        payloads = [payload for index, payload in arrived.items() if index not in self.attacks]
-        decoded = [(each.header, row) for each in payloads if (row := self._decode(each)) is not None]
-        seen = frozenset(header.update_id for header, _ in decoded)
-        pairs = [(describe_arrival(state.params, state.height, header), row) for header, row in decoded]
-        pairs = pairs or [(self._describe(state, attacker), attacker.trained - attacker.base) for attacker in waiting]
-        updates, rows = zip(*pairs, strict=True)
         numbers = [attacker.index for attacker in waiting]
-        attackers = len((arrived.keys() & self.attacks.keys()).union(numbers))
+
+        arrived = self._find_newest_payloads()
+        honest = self._decode_honest(arrived)
+        seen = frozenset(header.update_id for header, _ in honest)
+        if honest:
+            updates = tuple(describe_arrival(state.params, state.height, header) for header, _ in honest)
+            vectors = [vector for _, vector in honest]
+        else:  # the attackers know only their own true updates
+            updates = tuple(self._describe(state, attacker) for attacker in waiting)
+            vectors = [attacker.trained - attacker.base for attacker in waiting]
+
+        attackers_in_round = {index for index in arrived if index in self.attacks}.union(numbers)
+        common = {
+            "updates": updates,
+            "vectors": view_read_only(np.stack(vectors)),
+            "attackers": len(attackers_in_round),
+        }
         by_base = {attacker.base_height: attacker for attacker in waiting}
-        common = {"updates": updates, "vectors": view_read_only(np.stack(rows)), "attackers": attackers}
-        shared = {height: common | self._build_knowledge(each) for height, each in by_base.items()}
+        shared = {height: common | self._build_knowledge(attacker) for height, attacker in by_base.items()}
+
         for attacker in waiting:
             kind = type(self.attacks[attacker.index])
             accomplices = [index for index in numbers if type(self.attacks[index]) is kind]
@@ -198,9 +225,24 @@ class Adversary:
             self._known[attacker.index, attacker.base_height] = (known, seen)
             attacker.forge()
 
-    def _know(self, index: int, duty: Train) -> dict[str, Any] | None:
+    def _find_newest_payloads(self) -> dict[int, Payload]:
+        """Return each trainer's newest update that has arrived, in the order of the trainers' numbers."""
+        ordered = sorted(self._arrived.values(), key=lambda payload: (payload.header.base_height, payload.header.k))
+        newest = {payload.header.trainer: payload for payload in ordered}
+        return {index: newest[key] for index, key in enumerate(self._keys) if key in newest}
+
+    def _decode_honest(self, payloads: Mapping[int, Payload]) -> list[tuple[UpdateHeader, Vector]]:
+        honest = []
+        for index, payload in payloads.items():
+            vector = None if index in self.attacks else self._decode(payload)
+            if vector is not None:
+                honest.append((payload.header, vector))
+        return honest
+
+    def _take_knowledge(self, index: int, duty: Train) -> dict[str, Any] | None:
         if (index, duty.base_height) not in self._known:
             return None
+
         known, seen = self._known.pop((index, duty.base_height))
         self.seen[self._keys[index], duty.base_height, duty.k] = seen
         return known
@@ -214,12 +256,13 @@ class Adversary:
         return decode_update(self.engine.reader.read(payload), coding.layout, coding.codec, coding.chunk_size).update
 
     def _build_knowledge(self, attacker: WaitingAttacker) -> dict[str, Any]:
+        """Return the values of ``AttackContext`` that all attackers with this base share."""
         prepared = self.prepared
         height = attacker.base_height
         before = self.blocks.get(height - 1) if height > 1 else None
         previous = prepared.initial_model if before is None else self.engine.get_model(before.header.model)
-        agreed: ByteBoundedMemo[Any] = ByteBoundedMemo(0, lambda _: 0)
 
+        agreed: ByteBoundedMemo[Any] = ByteBoundedMemo(0, lambda _: 0)
         seed = derive_seed(prepared.settings.seed, "attackers", height)
         return {
             "last_step": attacker.base - previous,

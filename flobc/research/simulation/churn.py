@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.ports.scheduler import Scheduler
@@ -13,46 +14,58 @@ from flobc.research.simulation.scenario import RateScenario, Scenario
 from flobc.research.simulation.scenario_loader import list_nodes
 
 
-def plan_churn(
-    scenario: Scenario,
-    settings: ResolvedSettings,
-    clock: Scheduler,
-    start: Callable[[Node], None],
-    end: Callable[[Node, bool], None],
-    change_members: Callable[[Node, bool], None],
-) -> None:
-    """Schedule all starts and stops of nodes.
+@dataclass(frozen=True)
+class ChurnActions:
+    """What an engine does to a node when an event of the scenario happens.
 
-    The function ``start`` must ignore nodes that already run. The function ``end`` must ignore nodes that are stopped.
-    It is called with True for a node that leaves, and with False for one that crashes.
-    ``change_members`` is called with True for a node that joins, and with False for one that must be removed.
+    Attributes:
+        start: Starts the node. It must ignore a node that already runs.
+        leave: Stops the node in good order. It must ignore a node that is stopped.
+        crash: Stops the node without notice. It must ignore a node that is stopped.
+        admit: Lets the validators agree that a validator becomes a member.
+        remove: Lets them agree that a node is no member any more.
     """
+
+    start: Callable[[Node], None]
+    leave: Callable[[Node], None]
+    crash: Callable[[Node], None]
+    admit: Callable[[Node], None]
+    remove: Callable[[Node], None]
+
+
+def plan_churn(scenario: Scenario, settings: ResolvedSettings, clock: Scheduler, actions: ChurnActions) -> None:
+    """Schedule the scenario's events and repeated crashes on ``clock``."""
 
     def plan_crash(index: int, rate: RateScenario, node: Node, turn: int) -> None:
         def crash() -> None:
-            end(node, False)
+            actions.crash(node)
             if rate.back_after is not None:
                 pause_ms = draw(Exponential(mean=rate.back_after), settings.seed, "back after", index, str(node), turn)
-                clock.call_later(pause_ms, come_back)
+                clock.call_later(pause_ms, restart)
 
-        def come_back() -> None:
-            start(node)
+        def restart() -> None:
+            actions.start(node)
             plan_crash(index, rate, node, turn + 1)
 
         after_ms = draw(Exponential(mean=rate.crash_every), settings.seed, "crash", index, str(node), turn)
         clock.call_later(max(1, after_ms), crash)
 
+    by_event = {
+        "join": actions.start,
+        "return": actions.start,
+        "leave": actions.leave,
+        "crash": actions.crash,
+        "remove": actions.remove,
+    }
     for index, event in enumerate(scenario.churn.events):
         for node in list_nodes(event, settings, "event", index):
-            if event.what in ("join", "return"):
-                clock.call_later(event.at, functools.partial(start, node))
-            elif event.what != "remove":
-                clock.call_later(event.at, functools.partial(end, node, event.what == "leave"))
-            if event.what == "remove" or (event.what == "join" and node.role == "validator"):
-                clock.call_later(event.at, functools.partial(change_members, node, event.what == "join"))
+            clock.call_later(event.at, functools.partial(by_event[event.what], node))
+            if event.what == "join" and node.role == "validator":
+                clock.call_later(event.at, functools.partial(actions.admit, node))
+
     for index, rate in enumerate(scenario.churn.rates):
         for node in list_nodes(rate, settings, "rate", index):
-            plan_crash(index, rate, node, 0)
+            plan_crash(index, rate, node, turn=0)
 
 
 def list_cuts(scenario: Scenario, settings: ResolvedSettings) -> dict[Node, tuple[Span, ...]]:

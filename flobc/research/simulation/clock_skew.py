@@ -15,8 +15,11 @@ T = TypeVar("T")
 class NodeClock:
     """The ``Scheduler`` of one simulated node. Its clock may be wrong, and ``stop`` cancels its callbacks.
 
-    ``drift_ppm``: how much faster this clock runs than the true clock ``simulation``, in parts per million.
-    ``offset_ms``: constant error of this clock. ``after``: function that is called after every callback.
+    Args:
+        simulation: The true clock, which runs the callbacks.
+        after: Called after every callback.
+        drift_ppm: How much faster this clock runs than the true one, in parts per million.
+        offset_ms: The constant error of this clock.
     """
 
     def __init__(
@@ -49,7 +52,8 @@ class NodeClock:
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the node's clock has advanced by ``delay_ms``."""
         # Rounded up, or a node with a fast clock that waits for 1 ms would keep the virtual time from advancing.
-        self._simulation.call_later(-(-delay_ms * PPM // (PPM + self._drift_ppm)), lambda: self._do(callback))
+        true_delay_ms = -(-delay_ms * PPM // (PPM + self._drift_ppm))
+        self._simulation.call_later(true_delay_ms, lambda: self._do(callback))
 
     def post(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` in the next turn of the loop."""

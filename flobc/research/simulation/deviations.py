@@ -25,7 +25,11 @@ _UNEXPECTED_ROUNDING = 0.499
 
 
 def validate_rule(settings: ResolvedSettings) -> None:
-    """Check that a round with all its trainers has enough updates for the rule (AGG-26). **Raises** ParameterError."""
+    """Check that a round with all its trainers has enough updates for the rule (AGG-26).
+
+    Raises:
+        ParameterError: If the aggregation rule needs more updates.
+    """
     updates = count_sample(settings.params.sync, settings.trainers)
     rule = build_rule_spec(settings.params.aggregation, updates)
     if updates < minimum_updates(rule):
@@ -51,6 +55,7 @@ def list_deviations(result: RunResult, scenario: Scenario, seen: Seen) -> list[s
 def _describe_shares(settings: ResolvedSettings, scenario: Scenario) -> Iterator[str]:
     attacks = [(text, settings.trainers, "trainer") for text in settings.attacks]
     attacks += [(text, settings.validators, "validator") for text in scenario.attacks.validators]
+
     for text, nodes, role in attacks:
         spec = split_share(text)
         count = spec.count_attackers(nodes)
@@ -61,15 +66,20 @@ def _describe_shares(settings: ResolvedSettings, scenario: Scenario) -> Iterator
 def _describe_rule(result: RunResult) -> Iterator[str]:
     settings = result.prepared.settings
     params = settings.params.aggregation
-    if replaced := sum(block.header.rule == CLIPPED_MEAN for block in result.blocks):
+
+    replaced = sum(block.header.rule == CLIPPED_MEAN for block in result.blocks)
+    if replaced:
         yield (
             f"{replaced} of {show_count(len(result.blocks), 'block')} had too few updates for the aggregator, and took "
             "a clipped mean instead; --min-updates makes rounds wait for more."
         )
+
     updates = count_sample(settings.params.sync, settings.trainers)
     assumed = build_rule_spec(params, updates).byzantine
-    if get_traits(params.rule).selects and params.byzantine_ppm * updates / PPM - assumed > _UNEXPECTED_ROUNDING:
+    requested = params.byzantine_ppm * updates / PPM
+    if get_traits(params.rule).selects and requested - assumed > _UNEXPECTED_ROUNDING:
         yield f"{params.rule} rounds its share byzantine down, so it assumed {assumed} of {updates} updates to be bad."
+
     if params.rule == "centered_clipping":
         yield (
             "centered_clipping starts from zero in each round, and clips to the median distance. The published rule, "
@@ -90,8 +100,10 @@ def _describe_trust(result: RunResult) -> Iterator[str]:
 def _describe_attacks(result: RunResult, scenario: Scenario) -> Iterator[str]:
     attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
     decisions = (item for block in result.blocks for item in block.body.decisions if item.trainer in attackers)
-    if copies := sum(item.reason is Reason.DUPLICATE for item in decisions):
+    copies = sum(item.reason is Reason.DUPLICATE for item in decisions)
+    if copies:
         yield f"The rules did not get {show_count(copies, 'update')} of attackers with the same bytes as another one."
+
     if result.state.params.scoring.mode == "none":
         for text in scenario.attacks.validators:
             if isinstance(parse_validator_attack(text).attack, FalseVotes):
@@ -100,32 +112,53 @@ def _describe_attacks(result: RunResult, scenario: Scenario) -> Iterator[str]:
 
 def _describe_late(result: RunResult) -> Iterator[str]:
     late = [update.trainer for update in result.undecided_updates if update.is_late]
-    if late:
-        decided = {decision.trainer for block in result.blocks for decision in block.body.decisions}
-        never = sum(result.prepared.trainers[index].public_key not in decided for index in set(late))
-        lost = f", and {show_count(never, 'trainer')} never counted" if never else ""
-        option = "--round-timeout" if result.state.params.sync.scheme == "bsp" else "--max-staleness"
-        yield (
-            f"{show_count(len(late), 'update')} of {show_count(len(set(late)), 'trainer')} came too late for any "
-            f"block{lost}; a higher {option} gives them more time."
-        )
+    if not late:
+        return
+
+    decided = {decision.trainer for block in result.blocks for decision in block.body.decisions}
+    never_decided = sum(result.prepared.trainers[index].public_key not in decided for index in set(late))
+    lost = f", and {show_count(never_decided, 'trainer')} never counted" if never_decided else ""
+
+    option = "--round-timeout" if result.state.params.sync.scheme == "bsp" else "--max-staleness"
+    yield (
+        f"{show_count(len(late), 'update')} of {show_count(len(set(late)), 'trainer')} came too late for any "
+        f"block{lost}; a higher {option} gives them more time."
+    )
 
 
 def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:
-    attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
-    pairs = []  # what each attacker saw, and the honest updates of its block
-    for block in result.blocks if seen else ():
-        ordered = sorted(block.body.decisions, key=lambda item: (item.base_height, item.k))
-        newest = {item.trainer: item for item in ordered}.values()
-        honest = {item.update for item in newest if item.trainer not in attackers}
-        pairs += [(seen[key], honest) for item in newest if (key := (item.trainer, item.base_height, item.k)) in seen]
-    forged = show_count(len(pairs), "forged update")
-    if pairs and result.state.params.sync.scheme == "adaptive":
+    pairs = _pair_with_honest_updates(result, seen) if seen else []
+    if not pairs:
+        return
+
+    if result.state.params.sync.scheme == "adaptive":
         yield "Attackers waited for the honest updates, so the scheme adaptive took them for slow and waited longer."
-    if blind := sum(not known for known, _ in pairs):
+
+    forged = show_count(len(pairs), "forged update")
+    blind = sum(not known for known, _ in pairs)
+    if blind:
         yield f"For {blind} of {forged}, no honest update had come, so the attackers saw only their own true updates."
-    if inexact := sum(bool(known) and known != honest for known, honest in pairs):
+
+    inexact = sum(bool(known) and known != honest for known, honest in pairs)
+    if inexact:
         yield (
             f"For {inexact} of {forged}, the attackers did not see exactly the honest updates of the same block, "
             "because updates arrived while the round was closing."
         )
+
+
+def _pair_with_honest_updates(result: RunResult, seen: Seen) -> list[tuple[frozenset[bytes], set[bytes]]]:
+    """For each forged update, return the ids of the updates that its attacker saw, and of its block's honest ones."""
+    attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
+
+    pairs = []
+    for block in result.blocks:
+        ordered = sorted(block.body.decisions, key=lambda decision: (decision.base_height, decision.k))
+        newest = {decision.trainer: decision for decision in ordered}.values()
+        honest = {decision.update for decision in newest if decision.trainer not in attackers}
+
+        for decision in newest:
+            known = seen.get((decision.trainer, decision.base_height, decision.k))
+            if known is not None:
+                pairs.append((known, honest))
+    return pairs

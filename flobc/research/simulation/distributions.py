@@ -100,8 +100,9 @@ def draw(distribution: Distribution, seed: int, *labels: object) -> int:
 
 def draw_share(seed: int, *labels: object) -> float:
     """Return a number strictly between 0 and 1; the same seed and labels give the same number."""
+    bits = derive_bits(seed, *labels) >> (_BITS - _FLOAT_BITS)
     # Adding one half excludes 0 and 1, where logarithms are undefined.
-    return ((derive_bits(seed, *labels) >> (_BITS - _FLOAT_BITS)) + 0.5) / (1 << _FLOAT_BITS)
+    return (bits + 0.5) / (1 << _FLOAT_BITS)
 
 
 def is_drawn(probability_ppm: int, seed: int, *labels: object) -> bool:
@@ -126,7 +127,9 @@ def distribution_of(kind: ValueType) -> PlainValidator:
             return value
         if not isinstance(value, dict):
             return Constant(value=parse_value(kind, value))
-        given = _NamedDistribution.model_validate(value, context={**(info.context or {}), "kind": kind}).list_given()
+
+        context = {**(info.context or {}), "kind": kind}
+        given = _NamedDistribution.model_validate(value, context=context).list_given()
         if len(given) != 1:
             raise ValueError(f"must be {kind.expected}, or one of {', '.join(_NamedDistribution.model_fields)}.")
         return next(iter(given.values()))
@@ -158,7 +161,8 @@ def choose_share(share_ppm: int, count: int, seed: int, *labels: object) -> tupl
     """Return the numbers of a random share of ``count`` nodes, in ascending order. There is always at least one."""
     if share_ppm == PPM:
         return tuple(range(count))
-    wanted = max(1, (count * share_ppm + PPM // 2) // PPM)
+
+    wanted = max(1, (count * share_ppm + PPM // 2) // PPM)  # rounded to the nearest number
     ranked = sorted(range(count), key=lambda number: (derive_bits(seed, *labels, number), number))
     return tuple(sorted(ranked[:wanted]))
 

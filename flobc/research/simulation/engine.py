@@ -81,11 +81,16 @@ class ChainStoppedError(FlobcError):
 
 @dataclass(frozen=True)
 class EngineDeps:
-    """The parts of which a simulation is built: members, data, stores and an observer.
+    """The parts of which a simulation is built.
 
-    ``workers``: number of worker threads, 0 for one per core. ``computing``: a task that trains and scores instead of
-    the federation's task, for example in other processes. ``tests_from``: the models before this height are not tested,
-    except the first and the last.
+    Attributes:
+        prepared: The task, the genesis, the first model and the keys of all nodes.
+        shards: The data of each node, and the test set.
+        stores: Where log, blocks, payloads, models and seals are kept.
+        observer: Is told of each update, round and test.
+        workers: The number of worker threads; 0 means one per core.
+        computing: A task that trains and scores instead of the chain's task, for example in other processes.
+        tests_from: The models before this height are not tested, except the first and the last.
     """
 
     prepared: PreparedChain
@@ -98,7 +103,22 @@ class EngineDeps:
 
 
 class SimulationEngine:
-    """All nodes of one chain. The methods must be called on the clock's loop."""
+    """All nodes of one chain. The methods must be called on the clock's loop.
+
+    Args:
+        settings: The value of every parameter of the run.
+        deps: Members, data, stores and the observer.
+        scenario: The speeds of the nodes and the attacks by validators. Default: an empty scenario.
+
+    Attributes:
+        clock: Runs all callbacks and jobs, in virtual or in real time.
+        log: The chain's log, with the state at its end.
+        behaviour: Which nodes attack, and which are slow.
+        speeds: The virtual durations of the nodes' work.
+        adversary: The attacking trainers.
+        collector: Collects times, tests and undecided updates for the result.
+        best: The best model that the validators have measured so far, or None.
+    """
 
     lags = False
     """Whether validators see new log records with a delay."""
@@ -108,54 +128,53 @@ class SimulationEngine:
         prepared = deps.prepared
         stores = deps.stores
         genesis = prepared.genesis
+
         self._settings = settings
         self._monitored = get_monitored(genesis, settings.monitor)
         self._deps = deps
         self._scenario = scenario
-        self._holds_updates = has_room(genesis, settings.trainers)
-        # If worker processes compute, half of the threads only wait for them. The others can encode.
-        self._executor = executor = build_executor(deps.workers if deps.computing is None else 2 * deps.workers)
-        if not self._holds_updates:
-            limit_kept_memory(_KEPT_IF_LARGE_BYTES)
+
+        in_processes = deps.computing is not None
         self._is_virtual = settings.clock == "virtual"
         self._scores_ahead = scores_ahead(
-            genesis, is_virtual=self._is_virtual, in_processes=deps.computing is not None, lags=self.lags
+            genesis, is_virtual=self._is_virtual, in_processes=in_processes, lags=self.lags
         )
-        waiting = () if deps.computing is None else _COMPUTED
-        self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
+        self._checks_together = self._is_virtual and not self.lags and can_check_together(genesis.params)
+        self._holds_updates = has_room(genesis, settings.trainers)
+        if not self._holds_updates:
+            limit_kept_memory(_KEPT_IF_LARGE_BYTES)
+
+        # If worker processes compute, half of the threads only wait for them. The others can encode.
+        self._executor = build_executor(2 * deps.workers if in_processes else deps.workers)
+        self.clock = self._build_clock()
+
         self.behaviour = choose_behaviour(settings, scenario, prepared, deps.shards)
         self.speeds = self.behaviour.speeds
         self._attackers = {prepared.trainers[index].public_key for index in self.behaviour.attacks}
+
         if stores.models.get(genesis.initial_model) is None:
             stores.models.put(genesis.initial_model, prepared.initial_model)
         release(prepared.initial_model)
-        self._engine = LearningEngine(
-            deps.computing or prepared.task,
-            genesis,
-            stores.models,
-            stores.payloads.get,
-            cache_bytes=HELD_BYTES if self._holds_updates else 0,
-            reader=PayloadReader(genesis, prepared.validators),
-            saves_memory=4 * genesis.model.size > LARGE_BYTES,
-            decoded_bytes=DECODED_BYTES if settings.validators > 1 else 0,
-        )
-        self._retention = Retention(
-            self._engine, None if stores.keep_payloads else stores.payloads, genesis.initial_model, serves_trainers=True
-        )
+        self._engine = self._build_learning_engine()
+        pruned_payloads = None if stores.keep_payloads else stores.payloads
+        self._retention = Retention(self._engine, pruned_payloads, genesis.initial_model, serves_trainers=True)
+
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags, on_append=self._on_append)
         self.log.subscribe(on_commit=self._record_block)
         self.collector = ResultCollector(prepared, self.behaviour.attack_names, deps.observer, self.clock)
+
         self._states = TrainerStates(prepared.task, stores.state_directory, settings.trainers)
         self.adversary = self._build_adversary()
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
+
         self._own_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
-        self._signed: dict[tuple[bytes, int, int], bytes] = {}
-        self._open: dict[bytes, UpdateHeader] = {}
-        self._checks_together = self._is_virtual and not self.lags and can_check_together(genesis.params)
+        self._signed: dict[tuple[bytes, int, int], bytes] = {}  # ids from before a restart, by trainer, base and k
+        self._open: dict[bytes, UpdateHeader] = {}  # the delivered updates that a block can still decide
         self._arrivals: Counter[int] = Counter()  # how many updates are on their way, by the time of their arrival
         self._is_arriving = False
+
         self._rounds = 0
         self._parent = self.state.head.certified_header
         self.best: BestModel | None = None
@@ -171,7 +190,8 @@ class SimulationEngine:
         The run ends earlier if an observer asks for it, if the trainers' scripts have finished, or as
         ``patience`` in the settings says.
 
-        **Raises** ChainStoppedError if no running node can close the next round.
+        Raises:
+            ChainStoppedError: If no running node can close the next round.
         """
         self._rounds = rounds
         self._start_nodes()
@@ -183,6 +203,8 @@ class SimulationEngine:
                     "continue, give them with a higher --patience.",
                     self.state.height,
                 )
+
+        # Subscribe only now: the blocks that a resumed run has replayed must not open rounds.
         self.log.subscribe(on_commit=self._on_commit)
         self.collector.on_start(self.state, rounds, self.log.size_bytes)
         if self.state.height < self._rounds:
@@ -190,12 +212,14 @@ class SimulationEngine:
                 logger.warning("%s", sentence)
             self._open_round(self.state)
         self._test_model()
+
         task = self._deps.prepared.task
         is_finished = self._is_finished_or_over if has_capability(task, ProcessTask) else self._is_finished
         # The loop runs short jobs itself, so it must compute exactly like the workers.
         with limited_threads(), inline():
             if not self.clock.run_until(is_finished):
                 raise ChainStoppedError(self._explain_stop())
+
         if has_capability(task, ProcessTask):
             task.finish(self._engine.get_model(self.state.head.header.model))
 
@@ -207,36 +231,65 @@ class SimulationEngine:
     def _on_append(self, offset: int, record: bytes) -> None:
         """Pass a new record to the nodes. Here they all read the shared log's state, so there is nothing to do."""
 
+    def _build_clock(self) -> Scheduler:
+        if not self._is_virtual:
+            return WallScheduler(self._executor)
+        remote_jobs = () if self._deps.computing is None else _COMPUTED
+        return VirtualScheduler(self._executor, remote_jobs)
+
+    def _build_learning_engine(self) -> LearningEngine:
+        """Return the engine that all nodes share. It has the keys of all validators."""
+        deps = self._deps
+        genesis = deps.prepared.genesis
+        return LearningEngine(
+            deps.computing or deps.prepared.task,
+            genesis,
+            deps.stores.models,
+            deps.stores.payloads.get,
+            cache_bytes=HELD_BYTES if self._holds_updates else 0,
+            reader=PayloadReader(genesis, deps.prepared.validators),
+            saves_memory=4 * genesis.model.size > LARGE_BYTES,
+            decoded_bytes=DECODED_BYTES if self._settings.validators > 1 else 0,
+        )
+
     def _build_adversary(self) -> Adversary:
         deps = self._deps
         attacks = {
             index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
             for index, attack in self.behaviour.attacks.items()
         }
-        drift_ppm = self._scenario.clocks.drift
+
         return Adversary(
-            attacks, self._engine, deps.prepared, deps.shards.trainers, deps.stores.blocks, self.clock, drift_ppm
+            attacks=attacks,
+            engine=self._engine,
+            prepared=deps.prepared,
+            shards=deps.shards.trainers,
+            blocks=deps.stores.blocks,
+            clock=self.clock,
+            drift_ppm=self._scenario.clocks.drift,
         )
 
     def _build_trainers(self) -> Trainers:
         prepared = self._deps.prepared
-        shards = self._deps.shards
-        seed = self._settings.seed
         stores = self._deps.stores
+
+        caches_candidates = self._holds_updates and self.state.params.scoring.mode == "alone"
+        context = TrainerContext(
+            self._engine,
+            self._settings.seed,
+            on_signed=self._keep_own,
+            ahead=caches_candidates or self._scores_ahead,
+            hold=(lambda vector: vector) if self._holds_updates else move_to_file,
+            max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
+            noise_key=stores.noise_key,
+            states=self._states.files,
+            feedback=self._states.feedback,
+        )
+
         return Trainers(
-            context=TrainerContext(
-                self._engine,
-                seed,
-                on_signed=self._keep_own,
-                ahead=(self._holds_updates and self.state.params.scoring.mode == "alone") or self._scores_ahead,
-                hold=(lambda vector: vector) if self._holds_updates else move_to_file,
-                max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
-                noise_key=stores.noise_key,
-                states=self._states.files,
-                feedback=self._states.feedback,
-            ),
+            context=context,
             identities=prepared.trainers,
-            shards=shards.trainers,
+            shards=self._deps.shards.trainers,
             adversary=self.adversary,
             clock=self.clock,
             speeds=self.speeds,
@@ -270,8 +323,9 @@ class SimulationEngine:
         from its beginning, so that a resumed run produces the same blocks as an uninterrupted one.
         """
         sync = self.state.params.sync
-        repeats = self._is_virtual and sync.scheme == "bsp" and not is_base_allowed(sync, 0, 1)
-        if repeats:
+        accepts_stale_updates = is_base_allowed(sync, 0, 1)
+        repeats_round = self._is_virtual and sync.scheme == "bsp" and not accepts_stale_updates
+        if repeats_round:
             self.log.rewind_to_last_block()
         else:
             self.log.catch_up()
@@ -280,22 +334,33 @@ class SimulationEngine:
                     "Trainings that the stop interrupted begin again from the newest model. With this --sync, the "
                     "resumed run therefore differs from one that was never stopped."
                 )
+
         self._nodes = [self._build_validator(index) for index in range(self._settings.validators)]
+        self._restore_updates(repeats_round=repeats_round)
+
+    def _restore_updates(self, *, repeats_round: bool) -> None:
+        """Tell trainers and validators of the updates that were stored before a restart."""
+        sync = self.state.params.sync
+        last_trained_base = self.state.height - 1 if repeats_round else self.state.height
+
         newest = {}
         for header in self._deps.stores.payloads.list_headers():
-            if header.base_height + repeats <= self.state.height:
+            if header.base_height <= last_trained_base:
                 newest[header.trainer] = header  # even if it came too late, because it costs privacy (PRIV-16)
-            if repeats:  # after a power failure, the log may lack records of updates whose payloads survived
+
+            if repeats_round:  # after a power failure, the log may lack records of updates whose payloads survived
                 self._signed[header.trainer, header.base_height, header.k] = compute_update_id(header)
             elif is_base_allowed(sync, header.base_height, self.state.height):
                 self._arrive_again(header)
+
         self._trainers.remember(newest)
 
     def _arrive_again(self, header: UpdateHeader) -> None:
         """Deliver an update that was published before the run was resumed."""
         if is_open(self.state, header):
             self.collector.on_published(header)
-            if self.adversary.omniscient and (payload := self._load_genuine(header.update_id)) is not None:
+            payload = self._load_genuine(header.update_id) if self.adversary.omniscient else None
+            if payload is not None:
                 self.adversary.see(payload, self.state)
         self._arrive(header)
 
@@ -306,6 +371,7 @@ class SimulationEngine:
         if self._checks_together:
             scorer.batch_size = self._settings.trainers
         self._scorers.append(scorer)
+
         environment = Environment(self.log, self.clock, self.speeds.durations, FIRST_ENTROPY)
         return ValidatorNode(environment, prepared.validators[index], scorer, stores.seals)
 
@@ -314,6 +380,7 @@ class SimulationEngine:
         sample = state.core.samples.get(state.height)
         if sample is None:
             return list(range(self._settings.trainers))
+
         resting = state.core.trainers.keys() - sample
         keys = [identity.public_key for identity in self._deps.prepared.trainers]
         for index, key in enumerate(keys):
@@ -339,26 +406,33 @@ class SimulationEngine:
         Otherwise anyone could send a false payload that takes the place of the real payload (ROUND-4).
         """
         header = payload.header
-        before = self._signed.get((header.trainer, header.base_height, header.k))
-        if before is not None and before != compute_update_id(header):
-            stored = self._load_genuine(before)
+        signed_before = self._signed.get((header.trainer, header.base_height, header.k))
+        if signed_before is not None and signed_before != compute_update_id(header):
+            stored = self._load_genuine(signed_before)
             if stored is None:
                 return
             payload = stored  # only the update that was signed first counts (ROUND-2)
         update = compute_update_id(payload.header)
-        delay_ms = max(0, self._send(index, payload.header, self.clock.now_ms - waited_ms) - waited_ms)
+
+        transit_ms = self._send(index, payload.header, self.clock.now_ms - waited_ms)
+        delay_ms = max(0, transit_ms - waited_ms)
         self.collector.on_published(payload.header)
         if self.adversary.omniscient:  # just before the validators, or this update could close the round
             self.clock.call_later(max(0, delay_ms - 1), lambda: self.adversary.see(payload, self.state))
+
         due_ms = self.clock.now_ms + delay_ms
         self._arrivals[due_ms] += 1
 
         def receive() -> bool:
             genuine = self._own_payloads.get(update) is payload or is_genuine(payload)
-            is_stored = isinstance(payload.chunks, LazyChunks)
-            if genuine and not is_stored and (update != before or self._load_genuine(update) is None):
+            if genuine and not is_stored():
                 self._deps.stores.payloads.put(update, payload)
             return genuine
+
+        def is_stored() -> bool:
+            if isinstance(payload.chunks, LazyChunks):
+                return True
+            return update == signed_before and self._load_genuine(update) is not None
 
         def arrive(genuine: bool) -> None:
             self._arrivals[due_ms] -= 1
@@ -391,6 +465,7 @@ class SimulationEngine:
         header = payload.header
         payloads = self._deps.stores.payloads
         update = compute_update_id(header)
+
         first = self._signed.get((header.trainer, header.base_height, header.k), update)
         if not self._holds_updates and first == update:
             payloads.put(update, payload)
@@ -398,6 +473,7 @@ class SimulationEngine:
         self._own_payloads[update] = payload
         if header.trainer not in self._attackers:
             self._engine.remember_faultless(update)
+
         candidate = made.candidate
         # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
         if self._scores_ahead and candidate is not None and not exceeds_norm_bound(self.state, header):
@@ -412,6 +488,7 @@ class SimulationEngine:
         self._open[compute_update_id(header)] = header
         self._retention.on_update(header)
         self._deliver(header)
+
         view = self.state.round_view
         self._deps.observer.on_update(
             self.state.height + 1, len(self._open), len(view.decided_trainers), len(view.active)
@@ -432,6 +509,7 @@ class SimulationEngine:
         is_finished = self._is_finished()
         if is_finished or self.state.height >= self._rounds or not is_over(self.state):
             return is_finished
+
         self._rounds = self.state.height
         if 0 < self._rounds < self._deps.tests_from:
             self._test_model()
@@ -444,22 +522,29 @@ class SimulationEngine:
     def _step_validators(self) -> None:
         if self._is_arriving:  # so that one job checks all updates of this millisecond
             return
-        moved = [True]
-        while self.state.height < self._rounds and any(moved):
+
+        while self.state.height < self._rounds:
             self._approve_training()
-            moved = [node.step() for node in self._nodes]
+            moved = [node.step() for node in self._nodes]  # a list, so that every validator takes its step
+            if not any(moved):
+                return
 
     def _approve_training(self) -> None:
         """Let the validators approve the run's training settings, if the chain has others."""
         prepared = self._deps.prepared
         plan = build_training_plan(self.state, prepared.settings.training)
-        for validator in prepared.validators if plan or self.state.core.approvals else ():
-            if self.state.closed is None and (approval := build_approval(self.state, validator, plan)):
+        if plan is None and not self.state.core.approvals:
+            return
+
+        for validator in prepared.validators:
+            approval = build_approval(self.state, validator, plan) if self.state.closed is None else None
+            if approval is not None:
                 self.log.publish(approval)
 
     def _record_block(self, state: ChainState) -> None:
         self.best = choose_best(self.best, self._parent, state.head.certified_header, self._monitored)
         self._parent = state.head.certified_header
+
         self._retention.keep_best(0 if self.best is None else self.best.height)
         self._retention.on_block(state.head.header)
         self._deps.stores.blocks.append(state.head)
@@ -475,6 +560,7 @@ class SimulationEngine:
         self._forget_old(state)
         if not self._holds_updates or not self.lags:
             self._engine.drop_updates(settled)  # at once, because the next trainings need the memory
+
         self.collector.on_commit(state, self.log.size_bytes, self._trainers.awake)
         if self._has_stalled():
             self._rounds = state.height
@@ -491,24 +577,32 @@ class SimulationEngine:
         height = self.state.height
         if 0 < height < min(self._deps.tests_from, self._rounds):
             return
+
         task = self._engine.task
         test = self._deps.shards.test
         vector = self._engine.get_model(self.state.head.header.model)
 
-        def keep(metrics: dict[str, float]) -> None:
+        def record(metrics: dict[str, float]) -> None:
             report = TestReport(height, metrics.pop("loss"), metrics)
             self._deps.stores.record_test(report)
-            if self.collector.on_test(report):
+            should_stop = self.collector.on_test(report)
+            if should_stop:
                 self._rounds = min(self._rounds, self.state.height)
 
         measure_model = self._states.choose_test(height) or functools.partial(measure, task)
-        self.clock.submit("test", lambda: measure_model(vector, test), TEST_MS, keep)
+        self.clock.submit("test", lambda: measure_model(vector, test), TEST_MS, record)
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""
+        patience = self._settings.patience
+        if patience <= 0:
+            return False
+
         if self.best is not None:
-            return 0 < self._settings.patience <= self.state.height - self.best.child.header.height
-        if 0 < self._settings.patience < self.state.height and self.state.head.header.loss is not None:
+            rounds_since_best = self.state.height - self.best.child.header.height
+            return rounds_since_best >= patience
+
+        if self.state.height > patience and self.state.head.header.loss is not None:
             raise UsageError(
                 f"The chain has no {self._monitored.name} that --patience could watch, because too few validators "
                 "report one; use --monitor loss."
@@ -533,12 +627,14 @@ def explain_stop(state: ChainState) -> str:
     """Return a message that says why the chain can make no more blocks, and what to do (ROUND-16)."""
     quorum = state.quorum
     validators = len(state.validators)
+
     if state.closed is not None:
         return (
             f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "
             f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
             "start the missing validators."
         )
+
     if state.scoring is not None and state.scoring.masked is not None:
         return (
             f"The chain stopped at height {state.height}: {len(state.scoring.masked.shares)} of {validators} "
@@ -549,6 +645,7 @@ def explain_stop(state: ChainState) -> str:
             f"The chain stopped at height {state.height}: {len(state.scoring.current.measurements)} of {validators} "
             f"validators assessed the round's model, but {quorum} must and then continue; start the missing validators."
         )
+
     voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
     if len(voters) >= quorum and state.core.cohort is not None:
         return (

@@ -33,7 +33,7 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.research.attacks.byzantine_validators import choose_accomplices
-from flobc.research.simulation.churn import list_cuts, plan_churn
+from flobc.research.simulation.churn import ChurnActions, list_cuts, plan_churn
 from flobc.research.simulation.clock_skew import NodeClock
 from flobc.research.simulation.distributions import draw_share
 from flobc.research.simulation.engine import ChainStoppedError, EngineDeps, SimulationEngine
@@ -63,19 +63,23 @@ class FaultyEngine(SimulationEngine):
         settings = simulation.settings
         scenario = simulation.scenario
         self.network = Network(scenario.network, settings.seed, list_cuts(scenario, settings))
-        self._late = list_joiners(scenario, settings)
-        self._running = {Node("trainer", index) for index in range(settings.trainers) if index not in self._late}
-        self._wanted = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
+
+        self._joiners = list_joiners(scenario, settings)
+        self._agreed_validators = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
         self._changes_validators = any(
             event.what in ("join", "remove") and event.validators for event in scenario.churn.events
         )
-        self._removed: set[int] = set()
+        self._removed_trainers: set[int] = set()
+
+        self._running = {Node("trainer", index) for index in range(settings.trainers) if index not in self._joiners}
+        self._running |= {Node("validator", index) for index in self._agreed_validators}
         self._left: set[Node] = set()
-        self._running |= {Node("validator", index) for index in self._wanted}
         self._validators: dict[int, VirtualValidator] = {}
-        self._passed: dict[int, ChainState] = {}
+        self._retained_states: dict[int, ChainState] = {}
         self._is_over = False
+
         super().__init__(settings, deps, scenario)
+
         behaviour = self.behaviour
         self._accomplices = choose_accomplices(
             behaviour.validator_attacks, settings, deps.prepared, behaviour.attacks, self.clock, lambda: self.log.state
@@ -85,41 +89,59 @@ class FaultyEngine(SimulationEngine):
 
     def _build_join(self, index: int) -> Join | None:
         admission = self._settings.params.admission.mode
-        if admission == "allowlist" or index not in self._late:
+        if admission == "allowlist" or index not in self._joiners:
             return None
-        invited = None if admission != "invite" else self._scenario.run.invited or len(self._late)
+
+        invited = None
+        if admission == "invite":
+            invited = self._scenario.run.invited or len(self._joiners)
+
         trainer = self._deps.prepared.trainers[index]
         name = self._deps.prepared.names[trainer.public_key]
         return build_join(self.state.chain, trainer, name, self._settings.seed, invited)
 
     def _start_nodes(self) -> None:
-        plan_churn(self._scenario, self._settings, self.clock, self._start, self._end, self._change_members)
+        actions = ChurnActions(
+            start=self._start, leave=self._leave, crash=self._stop, admit=self._admit, remove=self._remove
+        )
+        plan_churn(self._scenario, self._settings, self.clock, actions)
         self.clock.call_later(self._scenario.run.time_limit, self._give_up)
+
         for index in range(self._settings.validators):
             if Node("validator", index) in self._running:
                 self._validators[index] = self._build_virtual(index)
 
-    def _change_members(self, node: Node, is_member: bool) -> None:
-        """Let the validators' operators agree that a node joins or leaves."""
+    def _admit(self, validator: Node) -> None:
+        """Let the validators' operators agree that a validator joins."""
+        self._agreed_validators.add(validator.index)
+        self._approve_soon()
+
+    def _remove(self, node: Node) -> None:
+        """Let the validators' operators agree that a node is removed."""
         if node.role == "validator":
-            self._wanted = self._wanted | {node.index} if is_member else self._wanted - {node.index}
-        elif not is_member:
-            self._removed.add(node.index)
+            self._agreed_validators.discard(node.index)
+        else:
+            self._removed_trainers.add(node.index)
+        self._approve_soon()
+
+    def _approve_soon(self) -> None:
         self.clock.call_later(0, self._approve)  # after all events of this moment, which then make one plan
 
     def _approve(self) -> None:
         """Let each running validator approve the plan that gives the chain the agreed members (CHAIN-14)."""
         prepared = self._deps.prepared
-        validators = tuple(sorted(prepared.validators[index].public_key for index in self._wanted))
-        unwanted = {prepared.trainers[index].public_key for index in self._removed}
+        validators = tuple(sorted(prepared.validators[index].public_key for index in self._agreed_validators))
+        unwanted = {prepared.trainers[index].public_key for index in self._removed_trainers}
+
         for index, validator in self._validators.items():
-            identity = prepared.validators[index]
             state = validator.follower.state
             removed = tuple(sorted(unwanted.intersection(state.core.trainers)))
             configuration = Configuration(validators, state.params, state.configuration.training)
             names = {key: prepared.names[key] for key in validators if key not in state.validators}
             plan = Plan(state.chain, state.configured_at, configuration, removed=removed, names=names)
-            approval = build_approval(state, identity, plan if removed or validators != state.validators else None)
+
+            changes_members = bool(removed) or validators != state.validators
+            approval = build_approval(state, prepared.validators[index], plan if changes_members else None)
             if approval is not None:
                 validator.follower.publish(approval)
 
@@ -146,6 +168,8 @@ class FaultyEngine(SimulationEngine):
         if node in self._left:
             self._left.remove(node)
             self._announce_status(node.index, Status.PRESENT)
+
+        # The node begins to work when it has downloaded the newest model.
         size_bytes = self._count_download(node)
         now_ms = self.clock.now_ms
         at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "start", now_ms)
@@ -164,14 +188,19 @@ class FaultyEngine(SimulationEngine):
             return
         self._validators[node.index] = self._build_virtual(node.index)
         for header in list(self._open.values()):
-            self._carry_to(node.index, header)
+            self._deliver_to(node.index, header)
 
-    def _end(self, node: Node, is_leaving: bool) -> None:
-        if is_leaving and node.role == "trainer" and node in self._running:
+    def _leave(self, node: Node) -> None:
+        """Stop a node. Unlike in a crash, a trainer first tells the validators."""
+        if node.role == "trainer" and node in self._running:
             self._left.add(node)
             self._announce_status(node.index, Status.STOPPED)
+        self._stop(node)
+
+    def _stop(self, node: Node) -> None:
         self._running.discard(node)
         self.network.forget(node)
+
         if node.role == "trainer":
             self._trainers.stop(node.index)
         elif node.index in self._validators:
@@ -182,15 +211,18 @@ class FaultyEngine(SimulationEngine):
         seed = self._settings.seed
         deps = self._deps
         prepared = deps.prepared
+
         scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index])
         log: Appender = Uplink(self, Node("validator", index))
         if index in self._accomplices:
-            attack, who = self._accomplices[index]
-            scorer = attack.wrap_scorer(scorer, who)
-            log = attack.wrap_log(log, who)
+            attack, accomplice = self._accomplices[index]
+            scorer = attack.wrap_scorer(scorer, accomplice)
+            log = attack.wrap_log(log, accomplice)
+
         drift_ppm = round(clocks.drift * (2 * draw_share(seed, "drift", index) - 1))
         offset_ms = round(clocks.offset * (2 * draw_share(seed, "offset", index) - 1))
         clock = NodeClock(self.clock, lambda: node.step(), drift_ppm, offset_ms)  # noqa: PLW0108 - built below
+
         follower = LiveFollower(log, self.state, clock, self.log.offset, self.log.recall)
         environment = Environment(follower, clock, self.speeds.durations, entropy=self.clock.now_ms.to_bytes(8))
         node = ValidatorNode(environment, prepared.validators[index], scorer, deps.stores.seals)
@@ -201,6 +233,7 @@ class FaultyEngine(SimulationEngine):
         update = compute_update_id(header).hex()
         size_bytes = header.size_bytes + HEADER_BYTES
         at_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update", update)
+
         if self.network.is_doubled("update", update):
             again_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update again", update)
             self.clock.call_later(max(1, again_ms - self.clock.now_ms), lambda: self._arrive(header))
@@ -208,9 +241,9 @@ class FaultyEngine(SimulationEngine):
 
     def _deliver(self, header: UpdateHeader) -> None:
         for validator in self._validators:
-            self._carry_to(validator, header)
+            self._deliver_to(validator, header)
 
-    def _carry_to(self, validator: int, header: UpdateHeader) -> None:
+    def _deliver_to(self, validator: int, header: UpdateHeader) -> None:
         now_ms = self.clock.now_ms
         size_bytes = header.size_bytes + HEADER_BYTES
         labels = (compute_update_id(header).hex(), now_ms)
@@ -254,12 +287,13 @@ class FaultyEngine(SimulationEngine):
         now_ms = self.clock.now_ms
         for index, validator in self._validators.items():
             node = Node("validator", index)
-            validator.take_record(self.network.receive(node, now_ms, len(record), "log", "log", offset), offset, record)
+            at_ms = self.network.receive(node, now_ms, len(record), "log", "log", offset)
+            validator.take_record(at_ms, offset, record)
 
     def _on_commit(self, state: ChainState) -> None:
         super()._on_commit(state)
-        if self._removed or self._changes_validators:
-            self._approve()  # validators that were away, or whose approval came at a bad moment, approve now
+        if self._removed_trainers or self._changes_validators:
+            self._approve()  # validators that were down, or whose approval came at a bad moment, approve now
 
     def _spread_head(self, state: ChainState) -> None:
         """Send the new head to every awake trainer. The simulated network determines when the head arrives."""
@@ -281,22 +315,26 @@ class FaultyEngine(SimulationEngine):
         model_bytes = FLOAT_BYTES * self.state.genesis.model.size
         if node.role == "validator":
             return model_bytes * len(head.vectors)
-        last = self._heights.get(node.index)
+
+        last_height = self._heights.get(node.index)
         self._heights[node.index] = head.height
-        return model_bytes if last is None else min(model_bytes, (head.height - last) * self._steps.size_bytes)
+        if last_height is None:
+            return model_bytes
+        return min(model_bytes, (head.height - last_height) * self._steps.size_bytes)
 
     def _forget_old(self, state: ChainState) -> None:
         """Evict models, payloads and states that no running validator needs.
 
         This is called only when a block was certified, because only then every stored model belongs to a block.
         """
-        self._passed[state.height] = state
+        self._retained_states[state.height] = state
         if not self._validators:
             return
+
         lowest = min(validator.height for validator in self._validators.values())
-        for height in sorted(self._passed):
+        for height in sorted(self._retained_states):
             if height <= lowest:
-                self._retention.on_commit(self._passed.pop(height))
+                self._retention.on_commit(self._retained_states.pop(height))
         self.log.forget(min(validator.offset for validator in self._validators.values()))
 
 
@@ -321,6 +359,7 @@ class Uplink:
 
         at_ms = network.send(self._node, clock.now_ms, len(value), "log", *labels)
         clock.call_later(at_ms - clock.now_ms, arrive)
+
         if network.is_doubled(*labels):
             again_ms = network.send(self._node, clock.now_ms, len(value), "log", "again", *labels)
             clock.call_later(again_ms - clock.now_ms, functools.partial(self._append, value))
@@ -338,6 +377,7 @@ def build_join(chain: bytes, trainer: Identity, name: str, seed: int, invited: i
     """
     if invited is None:
         return Join(chain, trainer.public_key, name, None)
+
     operator = derive_operator(seed)
     secret = derive_identity(seed, "invitation", 0)
     unsigned = Invitation(chain, operator.public_key, secret.public_key, invited, _LAST_HEIGHT)

@@ -40,6 +40,7 @@ def count_workers(genesis: Genesis) -> int:
     cores = available_cores()
     training_bytes = TRAINING_COPIES * 4 * genesis.model.size
     affordable = max(1, measure_free_bytes() // training_bytes)
+
     if affordable < cores:
         logger.warning(
             "Only %d of %d cores are used, because each training needs about %.1f GB; change that with --workers.",
@@ -64,9 +65,13 @@ def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags
     Worker processes (``in_processes``) always gain. Updates arrive one by one, so if validators scored them only then,
     most processes would have nothing to do. A simulated network (``lags``) never gains, because it may lose updates.
     """
+    if genesis.params.scoring.mode != "alone" or lags:
+        return False
+    if in_processes:
+        return True
+
     is_awaited = is_virtual and genesis.params.sync.scheme == "bsp"
-    is_possible = genesis.params.scoring.mode == "alone" and not lags
-    return is_possible and (in_processes or (is_awaited and 4 * genesis.model.size >= AHEAD_BYTES))
+    return is_awaited and 4 * genesis.model.size >= AHEAD_BYTES
 
 
 def move_to_disk(stores: Stores) -> Stores:

@@ -33,7 +33,7 @@ class Node:
 
 
 @dataclass
-class _Line:
+class _Channel:
     """One direction of a link.
 
     ``busy_until_ms``: when the link is free again. ``last_ms``: last arrival for each key.
@@ -46,23 +46,37 @@ class _Line:
 
 
 class Network:
-    """The links between all nodes and the servers. ``cuts``: time spans in which a node cannot reach the servers."""
+    """The links between all nodes and the servers.
+
+    Args:
+        scenario: Latency, bandwidth, and the rates of faults.
+        seed: With a message's labels, it determines all that happens to the message.
+        cuts: For each node, the time spans in which it cannot reach the servers, the earliest first.
+    """
 
     def __init__(self, scenario: NetworkScenario, seed: int, cuts: Mapping[Node, tuple[Span, ...]]) -> None:
         self._scenario = scenario
         self._seed = seed
         self._cuts = cuts
-        self._lines: dict[tuple[Node, str], _Line] = {}
+        self._channels: dict[tuple[Node, str], _Channel] = {}
         self.bytes: defaultdict[str, int] = defaultdict(int)
         """Bytes sent and received by role, without retransmissions."""
 
     def send(self, node: Node, now_ms: int, size_bytes: int, key: object, *labels: object) -> int:
-        """Return when a message that ``node`` sends now reaches the servers."""
-        return self._pass(node, "up", now_ms, size_bytes, key, labels)
+        """Return when a message that a node sends reaches the servers, in milliseconds.
+
+        Args:
+            node: The sender.
+            now_ms: When it sends the message.
+            size_bytes: The message's size, for which it occupies the link.
+            key: Messages with the same key arrive in the order in which they were sent.
+            *labels: Identify the message in the random draws.
+        """
+        return self._transmit(node, "up", now_ms, size_bytes, key, labels)
 
     def receive(self, node: Node, now_ms: int, size_bytes: int, key: object, *labels: object) -> int:
-        """Return when a message that the servers send now reaches ``node``."""
-        return self._pass(node, "down", now_ms, size_bytes, key, labels)
+        """Return when a message that the servers send reaches ``node``. The arguments are those of ``send``."""
+        return self._transmit(node, "down", now_ms, size_bytes, key, labels)
 
     def is_doubled(self, *labels: object) -> bool:
         """Return whether this message is duplicated, so that its topic contains it twice."""
@@ -71,53 +85,56 @@ class Network:
     def forget(self, node: Node) -> None:
         """Close the connection of ``node``, so that messages on its link no longer delay later messages."""
         for direction in ("up", "down"):
-            self._lines.pop((node, direction), None)
+            self._channels.pop((node, direction), None)
 
-    def _pass(
+    def _transmit(
         self, node: Node, direction: str, now_ms: int, size_bytes: int, key: object, labels: tuple[object, ...]
     ) -> int:
-        line = self._get_line(node, direction)
+        channel = self._get_channel(node, direction)
         self.bytes[f"{node.role} {direction}"] += size_bytes
-        start_ms = self._wait(node, max(now_ms, line.busy_until_ms))
-        line.busy_until_ms = start_ms + size_bytes * 1_000 // line.bytes_per_s
-        due_ms = line.busy_until_ms + self._draw_delay(node, direction, line.latency_ms, labels)
-        due_ms = max(self._wait(node, due_ms), line.last_ms.get(key, 0))
-        line.last_ms[key] = due_ms
+
+        start_ms = self._skip_partitions(node, max(now_ms, channel.busy_until_ms))
+        channel.busy_until_ms = start_ms + size_bytes * 1_000 // channel.bytes_per_s
+
+        due_ms = channel.busy_until_ms + self._draw_delay(node, direction, channel.latency_ms, labels)
+        due_ms = max(self._skip_partitions(node, due_ms), channel.last_ms.get(key, 0))
+        channel.last_ms[key] = due_ms
         return due_ms
 
     def _draw_delay(self, node: Node, direction: str, latency_ms: int, labels: tuple[object, ...]) -> int:
         scenario = self._scenario
         seed = self._seed
         where = (node.role, node.index, direction, *labels)
-        jitter_ppm = self._get_link(node).jitter
+
         delay_ms = latency_ms
+        jitter_ppm = self._get_link(node).jitter
         if jitter_ppm:
             delay_ms += round(latency_ms * jitter_ppm * (2 * draw_share(seed, "jitter", *where) - 1) / PPM)
+
         if is_drawn(scenario.reordering, seed, "held back", *where):
             delay_ms += round(scenario.held_back * draw_share(seed, "how long", *where))
+
         for attempt in range(_MAX_TRIES):
             if not is_drawn(scenario.loss, seed, "lost", attempt, *where):
                 break
             delay_ms += scenario.retry
         return delay_ms
 
-    def _wait(self, node: Node, time_ms: int) -> int:
+    def _skip_partitions(self, node: Node, time_ms: int) -> int:
         """Return ``time_ms``, or the end of the partition if the node is cut off at that time."""
         for start_ms, end_ms in self._cuts.get(node, ()):
             if start_ms <= time_ms < end_ms:
                 time_ms = end_ms
         return time_ms
 
-    def _get_line(self, node: Node, direction: str) -> _Line:
-        line = self._lines.get((node, direction))
-        if line is None:
+    def _get_channel(self, node: Node, direction: str) -> _Channel:
+        if (node, direction) not in self._channels:
             link = self._get_link(node)
-            seed = self._seed
-            line = self._lines[node, direction] = _Line(
-                max(0, draw(link.latency, seed, "latency", node.role, node.index)),
-                max(1, draw(getattr(link, direction), seed, "bandwidth", node.role, node.index, direction)),
-            )
-        return line
+            bandwidth = link.up if direction == "up" else link.down
+            latency_ms = draw(link.latency, self._seed, "latency", node.role, node.index)
+            bytes_per_s = draw(bandwidth, self._seed, "bandwidth", node.role, node.index, direction)
+            self._channels[node, direction] = _Channel(max(0, latency_ms), max(1, bytes_per_s))
+        return self._channels[node, direction]
 
     def _get_link(self, node: Node) -> LinkScenario:
         return self._scenario.trainers if node.role == "trainer" else self._scenario.validators

@@ -29,15 +29,20 @@ class NodeBehaviour:
 def choose_behaviour(
     settings: ResolvedSettings, scenario: Scenario, prepared: PreparedChain, shards: Shards
 ) -> NodeBehaviour:
-    """Return what each node does. **Raises** UsageError if a name is not that of a node."""
+    """Return what each node does.
+
+    Raises:
+        UsageError: If an attack or a group of stragglers names a node that does not exist.
+    """
     sites = list_sites(prepared, shards)
-    trainers = [site.name for site in sites]
+    trainer_sites = [site.name for site in sites]
     by_validator = {site.validator: site.name for site in sites}
-    validators = [by_validator.get(identity.public_key, "") for identity in prepared.validators]
+    validator_sites = [by_validator.get(identity.public_key, "") for identity in prepared.validators]
+
     validator_attacks = map(parse_validator_attack, scenario.attacks.validators)
     return NodeBehaviour(
-        attacks=build_attacks(settings, trainers),
-        attack_names=name_attackers(settings.attacks, settings.trainers, trainers),
-        validator_attacks=choose_attackers(validator_attacks, settings.validators, "validator", validators),
-        speeds=Speeds(scenario.speeds, settings.trainers, settings.seed, trainers),
+        attacks=build_attacks(settings, trainer_sites),
+        attack_names=name_attackers(settings.attacks, settings.trainers, trainer_sites),
+        validator_attacks=choose_attackers(validator_attacks, settings.validators, "validator", validator_sites),
+        speeds=Speeds(scenario.speeds, settings.trainers, settings.seed, trainer_sites),
     )

@@ -34,6 +34,15 @@ class UndecidedUpdate:
         return self.reason in ("too_stale", "abandoned")
 
 
+@dataclass(frozen=True)
+class _Checkpoint:
+    """The real time, the run's time and the size of the log at the start of a round."""
+
+    real_s: float
+    clock_ms: int
+    log_bytes: int
+
+
 class ResultCollector:
     """Follows a run and tells its observer. It has no influence on the chain."""
 
@@ -45,13 +54,14 @@ class ResultCollector:
         self._clock = clock
         self._numbers = {identity.public_key: number for number, identity in enumerate(prepared.trainers)}
         self._attacks = attacks
+
         self._totals = TrainerTotals()
-        self._last = (0.0, 0, 0)
+        self._round_start = _Checkpoint(real_s=0.0, clock_ms=0, log_bytes=0)
         self._rounds = 0
         self._height = 0
         self._published: dict[bytes, UpdateHeader] = {}
         self._undecided: list[UndecidedUpdate] = []
-        self._reported = 0
+        self._reported = 0  # how many of the undecided updates earlier rounds have counted
         self.tests: dict[int, TestReport] = {}
 
     def list_undecided(self) -> list[UndecidedUpdate]:
@@ -62,7 +72,7 @@ class ResultCollector:
         """Record the time at which the run starts, and the size of the log at that time."""
         self._rounds = rounds
         self._height = state.height
-        self._last = (time.monotonic(), 0, log_bytes)
+        self._round_start = _Checkpoint(time.monotonic(), clock_ms=0, log_bytes=log_bytes)
         self._observer.on_start(state, rounds, describe_fault_tolerance(self._validators))
 
     def on_published(self, header: UpdateHeader) -> None:
@@ -76,22 +86,24 @@ class ResultCollector:
 
     def on_commit(self, state: ChainState, log_bytes: int, awake: int) -> None:
         """Record a new block; ``log_bytes`` is the size of the whole log."""
-        (last_s, last_ms, last_bytes) = self._last
-        now_ms = self._clock.now_ms
-        self._last = (time.monotonic(), now_ms, log_bytes)
+        start = self._round_start
+        end = _Checkpoint(time.monotonic(), self._clock.now_ms, log_bytes)
         self._totals.add(state.head)
         self._settle(state)
+
         report = RoundReport(
-            block=summarize_block(state.genesis, state.head, log_bytes - last_bytes),
+            block=summarize_block(state.genesis, state.head, end.log_bytes - start.log_bytes),
             trainers=self._totals.summarize_admitted(state, list(self._numbers)),
             attacks=self._attacks,
             rounds=self._rounds,
-            seconds=self._last[0] - last_s,
-            duration_ms=now_ms - last_ms,
-            virtual_ms=now_ms,
+            seconds=end.real_s - start.real_s,
+            duration_ms=end.clock_ms - start.clock_ms,
+            virtual_ms=end.clock_ms,
             awake=awake,
             late=sum(update.is_late for update in self._undecided[self._reported :]),
         )
+
+        self._round_start = end
         self._reported = len(self._undecided)
         self._height = state.height
         self._observer.on_round(report)
@@ -104,7 +116,9 @@ class ResultCollector:
     def _settle(self, state: ChainState) -> None:
         for decision in state.head.body.decisions:
             self._published.pop(decision.update, None)
-        for header in [header for header in self._published.values() if not is_open(state, header)]:
+
+        expired = [header for header in self._published.values() if not is_open(state, header)]
+        for header in expired:
             del self._published[header.update_id]
             self._undecided.append(self._describe(header, _find_reason(state, header)))
 

@@ -16,17 +16,22 @@ from flobc.version import __version__
 def list_rounds(result: RunResult) -> list[Row]:
     """Return the rows of results.csv. Unlike ``history``, they have all of a block's summary, and no real time."""
     tests = {height: test.values for height, test in result.tests.items()}
-    return [
-        {"height": height, "virtual_ms": report.virtual_ms, "awake": report.awake, "late": report.late}
-        | replace(report.block, test=tests.get(height, {})).to_row()
-        for height, report in result.reports.items()
-    ]
+
+    rows = []
+    for height, report in result.reports.items():
+        row: Row = {"height": height, "virtual_ms": report.virtual_ms, "awake": report.awake, "late": report.late}
+        tested_block = replace(report.block, test=tests.get(height, {}))
+        rows.append(row | tested_block.to_row())
+    return rows
 
 
 def save_results(directory: Path, result: RunResult) -> None:
-    """Write the three files. **Raises** OSError.
+    """Write results.json, results.csv and trainers.csv.
 
     They contain nothing about the machine, so the same scenario always gives the same files.
+
+    Raises:
+        OSError: If a file cannot be written.
     """
     rounds = list_rounds(result)
     data = {
@@ -42,6 +47,7 @@ def save_results(directory: Path, result: RunResult) -> None:
         "deviations": result.deviations,
         "network_bytes": result.network_bytes,
     }
+
     tables = {"results.csv": build_rows_csv(rounds), "trainers.csv": build_rows_csv(result.trainers)}
     write_files(directory, {"results.json": build_json(data), **tables})
 
@@ -50,9 +56,12 @@ def _describe_settings(result: RunResult) -> dict[str, Any]:
     settings = settings_to_json(result.prepared.settings)
     for name in ("data_directory", "workers", "device"):  # specific to the machine
         del settings[name]
+
+    # JSON has no bytes, so write the keys in hex.
     first = result.state.genesis.params
     params = asdict(first)
-    params["admission"]["operator"] = first.admission.operator and first.admission.operator.hex()
+    if first.admission.operator:
+        params["admission"]["operator"] = first.admission.operator.hex()
     params["weights"]["sizes"] = {key.hex(): size for key, size in get_sizes(first).items()}
     params["scoring"]["known_to_differ"] = [key.hex() for key in first.scoring.known_to_differ]
     return settings | {"params": params}

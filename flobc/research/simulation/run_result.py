@@ -49,7 +49,7 @@ from flobc.preparation.data_shards import Shards
 from flobc.preparation.genesis_builder import PreparedChain
 from flobc.preparation.resolve import describe_settings
 from flobc.protocol.best_model import BestModel
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.trust import WEIGHT_ONE
@@ -74,6 +74,7 @@ def build_history_row(
     values = {} if test is None else test.values
     counts = {"accepted": block.accepted, "rejected": block.num_rejected}
     row: Row = {"height": block.height, **values, **counts, "seconds": None if report is None else report.seconds}
+
     if has_scenario and report is not None:
         row |= {"virtual_ms": report.virtual_ms, "awake": report.awake, "late": report.late}
         row |= {name: getattr(report.block, name) for name in _SCENARIO_COLUMNS}
@@ -134,7 +135,7 @@ class RunResult:
     deviations: Sequence[str] = ()
 
     def __repr__(self) -> str:
-        last = self.tests[max(self.tests)]
+        last = self._last_test
         shown = "".join(f", test {name} {value:.4f}" for name, value in (last.metrics or last.values).items())
         rounds = show_count(self.state.height, "round")
         return f"<RunResult of {self.prepared.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
@@ -152,7 +153,7 @@ class RunResult:
     @property
     def test_accuracy(self) -> float | None:
         """The last model's accuracy on the test set. It is None if the task has other metrics."""
-        return self.tests[max(self.tests)].accuracy
+        return self._last_test.accuracy
 
     @property
     def trust(self) -> dict[int, float]:
@@ -163,17 +164,22 @@ class RunResult:
     @property
     def trainer_keys(self) -> list[bytes]:
         """Each trainer's public key, by the trainer's number. Plug-ins know trainers by these keys."""
-        return sorted(self._numbers, key=self._numbers.__getitem__)
+        return [identity.public_key for identity in self.prepared.trainers]
 
     @property
     def rule_states(self) -> dict[str, dict[Any, Any]]:
-        """The certified ``context.state`` of the ``aggregator``, ``trust``, ``sync`` and ``selection`` at the end."""
-        params = self.state.params
-        core = self.state.core
+        """The certified ``context.state`` of the ``aggregator``, ``trust``, ``sync`` and ``selection`` at the end.
+
+        Raises:
+            DataError: If the run was resumed since, and has deleted this state of the aggregation rule.
+        """
         pages = [self.stores.models.get(digest) for digest in self.state.head.header.rule_state]
         stored = [page for page in pages if page is not None]
         if len(stored) < len(pages):
             raise DataError("The state of this result's aggregation rule is gone; use the result of the resumed run.")
+
+        params = self.state.params
+        core = self.state.core
         return {
             "aggregator": decode_state(params.aggregation.rule, join_pages(stored)),
             "trust": decode_state(params.trust.policy, core.trust.rule_state),
@@ -207,6 +213,8 @@ class RunResult:
         """
         late = Counter(update.trainer for update in self.undecided_updates if update.is_late)
         sites = {site.trainer: site.name for site in self.site_nodes}
+        summaries = TrainerTotals(self.blocks).summarize(self.state, self._numbers)
+
         return [
             {
                 "trainer": number,
@@ -217,7 +225,7 @@ class RunResult:
                 "attack": self.attacks.get(number, ""),
                 "site": sites.get(summary.key, ""),
             }
-            for number, summary in enumerate(TrainerTotals(self.blocks).summarize(self.state, self._numbers))
+            for number, summary in enumerate(summaries)
         ]
 
     @property
@@ -238,65 +246,75 @@ class RunResult:
         ``weight`` is the update's real share of the round's aggregate, from which the server optimiser computes the new
         model. ``trust`` is the trainer's share of all trust after the round. The outcome is ``accepted``, or the reason
         why the update was not used. ``treatment`` says what the aggregation rule ``rule`` did with the update (AGG-32).
-        ``explanation`` says both in plain words. ``backstop`` is the
-        level of the block's backstop.
+        ``explanation`` says both in plain words. ``backstop`` is the level of the block's backstop.
         """
-        rows = []
         reader = self.open_chain()
+
+        # The trust after each round is part of the state, so the log is replayed.
+        rows = []
         for step in fold_log(reader.begin(), reader.records()):
-            if step.committed is None:
-                continue
-            shares = get_trust_shares(step.after)
-            for decision in step.committed.body.decisions:
-                number = self._numbers.get(decision.trainer)
-                rows.append(
-                    {
-                        "height": step.committed.height,
-                        "trainer": number,
-                        "score": read_score(reader.genesis, decision),
-                        "weight": decision.share / WEIGHT_ONE,
-                        "trust": shares.get(decision.trainer),
-                        "outcome": describe_outcome(decision),
-                        "treatment": decision.treatment.name.lower(),
-                        "explanation": explain_outcome(decision),
-                        "backstop": step.committed.header.backstop.name.lower(),
-                        "rule": step.committed.header.rule or None,
-                        "staleness": decision.staleness,
-                        "attack": None if number is None else self.attacks.get(number),
-                    }
-                )
+            block = step.committed
+            if block is not None:
+                shares = get_trust_shares(step.after)
+                rows += [self._build_update_row(block, decision, shares) for decision in block.body.decisions]
         return rows
+
+    def _build_update_row(self, block: Block, decision: Decision, trust_shares: Mapping[bytes, float]) -> Row:
+        number = self._numbers.get(decision.trainer)
+        return {
+            "height": block.height,
+            "trainer": number,
+            "score": read_score(self.state.genesis, decision),
+            "weight": decision.share / WEIGHT_ONE,
+            "trust": trust_shares.get(decision.trainer),
+            "outcome": describe_outcome(decision),
+            "treatment": decision.treatment.name.lower(),
+            "explanation": explain_outcome(decision),
+            "backstop": block.header.backstop.name.lower(),
+            "rule": block.header.rule or None,
+            "staleness": decision.staleness,
+            "attack": None if number is None else self.attacks.get(number),
+        }
 
     @cached_property
     def contribution(self) -> list[Row]:
         """The contribution statement of the whole run: one row per trainer, by rank (`flobc docs contribution`).
 
-        **Raises** UsageError if the chain does not score updates jointly.
+        Raises:
+            UsageError: If the chain does not score updates jointly.
         """
         return self.compute_contribution()
 
     def compute_contribution(self, first: int = 1, last: int | None = None) -> list[Row]:
-        """Return ``contribution`` for the blocks ``first`` to ``last`` (default: the newest).
+        """Compute the contribution statement for a range of blocks.
 
-        **Raises** UsageError if the run does not have these blocks, and NotFoundError if some of them were deleted.
+        Args:
+            first: The height of the first block that counts.
+            last: The height of the last block that counts. Default: the newest.
+
+        Returns:
+            The same rows as ``contribution``.
+
+        Raises:
+            UsageError: If the run does not have these blocks, or does not score updates jointly.
+            NotFoundError: If some of the blocks were deleted.
         """
         last = self.state.height if last is None else last
         if not 1 <= first <= last <= self.state.height:
             raise UsageError(
                 f"The run has the blocks 1 to {self.state.height}; {first} to {last} is not a range of them."
             )
+
         statement = read_statement(self.open_chain(), first, last)
         if statement.missing:
             raise NotFoundError(describe_range(statement))
-        numbers = [self._numbers.get(item.trainer) for item in statement.contributions]
-        return [
-            {
-                "trainer": number,
-                **describe_contribution(item),
-                "attack": self.attacks.get(number) if number is not None else None,
-            }
-            for number, item in zip(numbers, statement.contributions, strict=True)
-        ]
+
+        rows = []
+        for contribution in statement.contributions:
+            number = self._numbers.get(contribution.trainer)
+            attack = None if number is None else self.attacks.get(number)
+            rows.append({"trainer": number, **describe_contribution(contribution), "attack": attack})
+        return rows
 
     @cached_property
     def notices(self) -> list[Row]:
@@ -305,9 +323,8 @@ class RunResult:
         They name trainers that are left out or absent, sites whose data stands out, and a backstop without progress
         (`flobc docs notices`).
         """
-        return [
-            describe_notice(notice, Annotations(self.names, sites=self.site_nodes)) for notice in self.list_notices()
-        ]
+        annotations = Annotations(self.names, sites=self.site_nodes)
+        return [describe_notice(notice, annotations) for notice in self.list_notices()]
 
     @property
     def has_converged(self) -> bool:
@@ -337,10 +354,14 @@ class RunResult:
         without test examples has 0 ``examples``, and NaN as its loss and metrics.
         """
         rows = {row["site"]: row for row in self.site_tests}
-        untested = {"examples": 0, **dict.fromkeys(self.tests[max(self.tests)].values, math.nan)}
+
         table = self.site_table
-        for row in () if table is None else table.rows:
-            rows[row.site] = rows.get(row.site, {"site": row.site, **untested}) | asdict(row)
+        if table is not None:
+            untested = {"examples": 0, **dict.fromkeys(self._last_test.values, math.nan)}
+            for certified in table.rows:
+                tested = rows.get(certified.site, {"site": certified.site, **untested})
+                rows[certified.site] = tested | asdict(certified)
+
         return [rows[site] for site in sorted(rows)]
 
     @cached_property
@@ -352,7 +373,7 @@ class RunResult:
         """
         if self.script_tests:
             return list(self.script_tests)
-        metrics = self.tests[max(self.tests)].values
+        metrics = self._last_test.values
         return measure_sites(self.prepared.task, self.vector, self.test_set, self.test_groups, metrics)
 
     @cached_property
@@ -365,13 +386,14 @@ class RunResult:
         """
         if self.splits is None:
             return []
-        return measure_alone(self.prepared.task, self.vectors_alone, self.splits, self.tests[max(self.tests)].values)
+        return measure_alone(self.prepared.task, self.vectors_alone, self.splits, self._last_test.values)
 
     @cached_property
     def vectors_alone(self) -> dict[str, Vector]:
-        """The models of ``sites_alone`` by site. **Shapes**: (D,) each."""
+        """The models of ``sites_alone`` by site, (D,) each."""
         if self.splits is None:
             return {}
+
         task = self.prepared.task
         is_private = self.state.params.privacy.noise
         get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
@@ -390,10 +412,12 @@ class RunResult:
         advice = list(describe_backdoors(self._trigger_results).values())
         if self.splits is not None:
             advice += describe_overlap(self.splits)
+
         if has_capability(task, AdvisingTask):
             advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
         else:
             advice += compare_with_shuffled_labels(task, self.vector, self.test_set)
+
         if self.best is not None and self.prepared.settings.monitor == "loss":
             advice += list_overfitting_advice(self.blocks, self.best.height)
         return advice
@@ -418,7 +442,11 @@ class RunResult:
 
     @cached_property
     def vector(self) -> Vector:
-        """The last model as one float32 vector, as the chain stores it. **Shapes**: (D,)."""
+        """The last model as one float32 vector, as the chain stores it, (D,).
+
+        Raises:
+            NotFoundError: If the model was deleted from the run's directory.
+        """
         model = self.stores.models.get(self.state.head.header.model)
         if model is None:
             raise NotFoundError(f"The last model of the run in {self.directory} was deleted; export it from a copy.")
@@ -428,7 +456,8 @@ class RunResult:
     def model(self) -> Any:
         """The last model as the task's own object, ready to predict: for a torch task, a module in evaluation mode.
 
-        **Raises** UsageError if the task has no such object.
+        Raises:
+            UsageError: If the task has no such object.
         """
         return self._restore(self.vector)
 
@@ -442,14 +471,23 @@ class RunResult:
 
     @cached_property
     def best_vector(self) -> Vector:
-        """The model of ``best_height``, like ``vector``. **Raises** NotFoundError if there is none."""
+        """The model of ``best_height``, like ``vector``.
+
+        Raises:
+            NotFoundError: If the validators have measured no model.
+        """
         if self.best is None:
             raise NotFoundError("The validators have measured no model of this run; use the last model.")
         return read_model(self.open_chain(), self.best.height)
 
     @cached_property
     def best_model(self) -> Any:
-        """The model of ``best_height``, like ``model``. **Raises** like ``model`` and ``best_vector``."""
+        """The model of ``best_height``, like ``model``.
+
+        Raises:
+            NotFoundError: If the validators have measured no model.
+            UsageError: If the task has no model object.
+        """
         return self._restore(self.best_vector)
 
     def _restore(self, vector: Vector) -> Any:
@@ -461,11 +499,17 @@ class RunResult:
         return task.restore_model(vector, self.state.genesis.model)
 
     def verify(self, *, full: bool = True) -> VerifyReport:
-        """Verify the whole chain. With ``full``, also recompute every model from its updates.
+        """Verify the whole chain, from its genesis to its head.
 
-        The report's ``complete`` is False if something could not be checked; ``warnings`` say what and why.
+        Args:
+            full: Also recompute every model from its updates.
 
-        **Raises** VerificationError if the chain is invalid.
+        Returns:
+            What was checked. Its ``complete`` is False if something could not be checked, and its ``warnings`` say what
+            and why.
+
+        Raises:
+            VerificationError: If the chain is invalid.
         """
         with explaining_changed_functions(self.state.params):
             return verify_chain(self.open_chain(), full=full)
@@ -478,6 +522,11 @@ class RunResult:
             return reader
         return open_chain(self.directory)
 
+    @property
+    def _last_test(self) -> TestReport:
+        return self.tests[max(self.tests)]
+
     @cached_property
     def _numbers(self) -> dict[bytes, int]:
+        """Each trainer's number, by its public key."""
         return {identity.public_key: number for number, identity in enumerate(self.prepared.trainers)}

@@ -69,7 +69,7 @@ from flobc.research.simulation.faulty_engine import FaultyEngine
 from flobc.research.simulation.memory_budget import LARGE_BYTES, count_workers, has_room, move_to_disk
 from flobc.research.simulation.node_behaviour import choose_behaviour
 from flobc.research.simulation.result_files import save_results
-from flobc.research.simulation.run_result import Callback, RunResult, build_history_row
+from flobc.research.simulation.run_result import Callback, Row, RunResult, build_history_row
 from flobc.research.simulation.scenario import Scenario
 from flobc.research.simulation.scenario_loader import SimulationSpec, prepare_simulation
 from flobc.research.simulation.task_fingerprint import record_fingerprint, validate_same_task
@@ -111,20 +111,30 @@ class Recorder(Observer):
         self._observer.on_round(report)
 
     def on_test(self, report: TestReport) -> bool:
-        """Call the callbacks with the row of the round. Return True if one of them ends the run."""
-        ends = [self._observer.on_test(report)]
-        round_row = self.reports.get(report.height)
-        if round_row is not None:  # the first test measures a model that this run did not train
-            row = build_history_row(round_row.block, report, round_row, has_scenario=self._has_scenario)
-            ends += [is_true(callback(dict(row))) for callback in self._callbacks]
-            del row["height"]
-            row.pop("closing", None)  # trackers take only numbers
-            tracked = list(round_row.trainers.items())[:MAX_TRACKED]
-            row |= {f"trust/trainer_{index}": trainer.trust_share for index, trainer in tracked}
-            for tracker in self._trackers:
-                tracker.log(report.height, row)
-            self.reports[report.height] = dataclasses.replace(round_row, trainers={})
-        return any(ends)
+        """Call the callbacks with the row of the round. Return True if one of them, or the observer, ends the run."""
+        should_stop = bool(self._observer.on_test(report))
+        round_report = self.reports.get(report.height)
+        if round_report is None:  # the first test measures a model that this run did not train
+            return should_stop
+
+        row = build_history_row(round_report.block, report, round_report, has_scenario=self._has_scenario)
+        for callback in self._callbacks:
+            if is_true(callback(dict(row))):
+                should_stop = True
+        self._track(row, round_report)
+
+        # Only the trackers need a row for each trainer, and the reports are kept for the whole run.
+        self.reports[report.height] = dataclasses.replace(round_report, trainers={})
+        return should_stop
+
+    def _track(self, row: Row, report: RoundReport) -> None:
+        # Trackers take only numbers, and get the height as their step.
+        values = {name: value for name, value in row.items() if name not in ("height", "closing")}
+        for index, trainer in list(report.trainers.items())[:MAX_TRACKED]:
+            values[f"trust/trainer_{index}"] = trainer.trust_share
+
+        for tracker in self._trackers:
+            tracker.log(report.block.height, values)
 
 
 def is_true(answer: object) -> bool:
@@ -177,11 +187,28 @@ def run_chain(
     callbacks: Callback | Sequence[Callback] = (),
     observer: Observer | None = None,
 ) -> RunResult:
-    """Do the work of :func:`flobc.api.run`. ``RunRequest`` describes the arguments."""
-    request = RunRequest(settings, task, is_named, simulation, None if directory is None else Path(directory))
+    """Run a chain to its last round, and log where it differed from its settings.
+
+    Args:
+        settings: The value of every parameter.
+        task: The task that the settings are for.
+        is_named: Whether the settings name the task. Then workers can load it, and a resumed run finds it again.
+        simulation: The scenario from which the settings come, if there is one.
+        directory: Where the run is stored or resumed, or None for a run in memory.
+        callbacks: Get the row of each finished round. If one returns True, the run ends.
+        observer: Is also told what happens within a round.
+
+    Raises:
+        UsageError: If the settings are invalid, or contradict the run in ``directory``.
+        DataError: If data is missing or malformed.
+        ChainStoppedError: If the chain stops before its last round.
+    """
+    root = None if directory is None else Path(directory)
+    request = RunRequest(settings, task, is_named=is_named, simulation=simulation, root=root)
     result, stopped = _run(request, observer or Observer(), [callbacks] if callable(callbacks) else callbacks)
     if stopped:
         raise ChainStoppedError(stopped)
+
     for sentence in result.deviations:
         logger.warning("%s", sentence)
     if simulation is not None and result.state.params.privacy.noise:
@@ -201,23 +228,47 @@ def run_trial(
     shards: Shards | None = None,
     tests_from: int = 0,
 ) -> tuple[RunResult, str]:
-    """Run one of many scenarios, on one core. Return its result, and why its chain stopped early, or no text."""
-    request = RunRequest(simulation.settings, task, False, simulation, directory, shards, tests_from, is_trial=True)
-    return _run(request, observer or Observer(), ())
+    """Run one of many scenarios, on one core. A chain that stops early is no error here.
+
+    Args:
+        simulation: The scenario with its settings.
+        task: The task that the settings are for.
+        directory: Where the chain is stored, or None to keep it in memory.
+        observer: Is told of each update, round and test.
+        shards: The data, if an earlier trial has loaded it.
+        tests_from: The models before this height are not tested, except the first and the last.
+
+    Returns:
+        The result, and why the chain stopped early, or an empty string.
+    """
+    request = RunRequest(
+        simulation.settings,
+        task,
+        is_named=False,
+        simulation=simulation,
+        root=directory,
+        shards=shards,
+        tests_from=tests_from,
+        is_trial=True,
+    )
+    return _run(request, observer or Observer(), callbacks=())
 
 
 def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback]) -> tuple[RunResult, str]:
+    """Load the data, open the stores, and run the engine. Return the result, and why the chain stopped early."""
     settings = request.settings
     task = request.task
     root = request.root
+
     prepared, shards, probes = _prepare(request)
     observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
-    workers = 1 if request.is_trial else settings.workers or count_workers(prepared.genesis)
+    sites = list_sites(prepared, shards)
+
+    workers = 1 if request.is_trial else (settings.workers or count_workers(prepared.genesis))
+    processes = workers if workers > 1 and _needs_processes(request, shards) else 1
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
-    processes = workers if workers > 1 and _needs_processes(request, shards) else 1
-    sites = list_sites(prepared, shards)
-    stopped = ""
+
     with (
         closing_task(task),
         open_stores(root, settings, prepared, request.text, sites, keep_updates=not request.is_trial) as stores,
@@ -228,9 +279,14 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
             record_data(root, task, shards.splits)
             if not request.is_named and request.simulation is None:  # a resumed run must have the same task
                 record_fingerprint(root, prepared, shards)
-        deps = EngineDeps(prepared, shards, stores, recorder, workers, computing, request.tests_from)
+
+        deps = EngineDeps(
+            prepared, shards, stores, recorder, workers=workers, computing=computing, tests_from=request.tests_from
+        )
         engine = FaultyEngine(request.simulation, deps) if request.simulation else SimulationEngine(settings, deps)
         build_result = partial(_build_result, request, engine, deps, recorder, probes)
+
+        stopped = ""
         try:
             with closing(engine):
                 engine.run(settings.rounds)
@@ -241,33 +297,44 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
                 save_results(root, build_result())
         if stopped:
             return build_result(), stopped
+
         if root is not None and engine.state.height < settings.rounds:  # it ended early, and is finished
             save_settings(root, end_at(fit_training(settings, task), engine.state.height))
         tracked["head"] = engine.state.head_digest.hex()
+
         result = build_result()
-        return _add_script_tests(result) if has_capability(task, ProcessTask) else result, ""
+        if has_capability(task, ProcessTask):  # only now, while the scripts' processes still run
+            result = replace(result, script_tests=measure_scripts(result.prepared.task, result.vector, result.test_set))
+        return result, ""
 
 
 def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe]]:
-    """Load the data and build the genesis. This writes nothing. **Raises** UsageError for a mistake in the request."""
+    """Load the data and build the genesis. This writes nothing, so a mistake in the request leaves no files."""
     settings = request.settings
     task = request.task
+
     read_attacks(settings)  # finds mistakes before the data is loaded
     validate_rule(settings)
     if request.simulation is not None and request.root is not None:
         validate_no_run(request.root)
+
     set_device(settings.device)
     restore_encoding(request.root, task)
     shards = request.shards or build_shards(settings, task)  # before the model, which some tasks build from examples
     validation = shards.validators[0] if shards.splits is None else shards.splits.validation
     probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
+
     prepared = prepare_run(settings, task, shards, request.root, request.simulation)
-    choose_behaviour(settings, request.scenario, prepared, shards)
+    choose_behaviour(settings, request.scenario, prepared, shards)  # refuses unknown names of nodes and sites
     return prepared, shards, probes
 
 
 def validate_no_run(root: Path) -> None:
-    """Check that the directory for a scenario holds no run. **Raises** UsageError."""
+    """Check that the directory for a scenario holds no run.
+
+    Raises:
+        UsageError: If it holds one, because a scenario cannot resume a run.
+    """
     if is_run_directory(root):
         raise UsageError(
             f"There is already a run in {root}, and a scenario cannot resume it; start a new one with --new, which "
@@ -279,9 +346,12 @@ def _build_result(
     request: RunRequest, engine: SimulationEngine, deps: EngineDeps, recorder: Recorder, probes: Sequence[Probe]
 ) -> RunResult:
     earlier_tests = {} if request.root is None else load_tests(request.root)
+    blocks = [deps.stores.blocks.get(height) for height in range(1, engine.state.height + 1)]
+    network_bytes = engine.network.bytes if isinstance(engine, FaultyEngine) else {}
+
     result = RunResult(
         state=engine.state,
-        blocks=tuple(filter(None, map(deps.stores.blocks.get, range(1, engine.state.height + 1)))),
+        blocks=tuple(block for block in blocks if block is not None),
         tests=dict(sorted((earlier_tests | engine.collector.tests).items())),
         directory=request.root,
         prepared=deps.prepared,
@@ -298,22 +368,20 @@ def _build_result(
         site_nodes=list_sites(deps.prepared, deps.shards),
         scenario=request.text,
         virtual_ms=engine.clock.now_ms,
-        network_bytes=dict(sorted(engine.network.bytes.items())) if isinstance(engine, FaultyEngine) else {},
+        network_bytes=dict(sorted(network_bytes.items())),
         undecided_updates=engine.collector.list_undecided(),
     )
     return replace(result, deviations=list_deviations(result, request.scenario, engine.adversary.seen))
 
 
-def _add_script_tests(result: RunResult) -> RunResult:
-    return replace(result, script_tests=measure_scripts(result.prepared.task, result.vector, result.test_set))
-
-
 def _needs_processes(request: RunRequest, shards: Shards) -> bool:
+    """Return whether worker processes should call the task, instead of threads."""
     task = request.task
     awake = count_sample(request.settings.params.sync, request.settings.trainers)
     is_large = request.simulation is not None and request.is_named and awake >= MIN_FOR_PROCESSES
     if is_large and prefers_many(task, shards.test) and request.settings.device == "cpu":
         return True
+
     # Worker processes would get a copy of the whole dataset with each call, and its open files cannot be copied.
     has_dataset = shards.splits is not None and isinstance(shards.splits.train, DatasetExamples)
     return has_capability(task, SerialTask) and task.is_serial and not has_dataset
@@ -327,10 +395,9 @@ def open_processes(settings: ResolvedSettings, task: Task, workers: int, *, is_n
     """
     computing = None
     if workers > 1:
+        build_task = partial(_build_worker_task, settings, None if is_named else task)
         try:
-            computing = TaskInProcesses(
-                task, partial(_build_worker_task, settings, None if is_named else task), workers
-            )
+            computing = TaskInProcesses(task, build_task, workers)
         except Exception as error:  # copying or loading a user's task may raise anything
             logger.warning(
                 "The task %s computes in one process, because worker processes cannot get it (%s: %s); to use all "
@@ -339,6 +406,7 @@ def open_processes(settings: ResolvedSettings, task: Task, workers: int, *, is_n
                 type(error).__name__,
                 error,
             )
+
     try:
         yield computing
     finally:
@@ -362,6 +430,7 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
     facts = {row["parameter"]: row["value"] for row in describe_settings(prepared.settings)}
     for tracker in trackers:
         tracker.start(prepared.task.name, facts | dataclasses.asdict(prepared.settings.training) | chain)
+
     try:
         yield chain
     finally:
@@ -372,12 +441,23 @@ def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[d
 def prepare_run(
     settings: ResolvedSettings, task: Task, shards: Shards, root: Path | None, simulation: SimulationSpec | None = None
 ) -> PreparedChain:
-    """Return the federation of a new run, or of the one in ``root``, which keeps names, sizes, training and metric.
+    """Return the keys, the genesis and the first model of a new or a resumed run.
 
-    **Raises** UsageError if anything else differs from the run in ``root``.
+    A resumed run keeps the names, sizes, training settings and metric of its genesis.
+
+    Args:
+        settings: The value of every parameter.
+        task: The task that the settings are for.
+        shards: The data, from which the names and sizes of sites follow.
+        root: The run's directory, or None for a run in memory.
+        simulation: The scenario, whose joining nodes are not in the genesis.
+
+    Raises:
+        UsageError: If anything else differs from the run in ``root``.
     """
     assign_all_nodes(task)
     first = load_genesis(root) if root is not None and is_run_directory(root) else None
+
     if simulation:
         prepared = prepare_simulation(simulation, task, shards)
     else:
@@ -397,23 +477,31 @@ def prepare_run(
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)
     get_monitored(prepared.genesis, settings.monitor)  # refuses before anything is written
+
     if has_room(prepared.genesis, settings.trainers) and prepared.initial_model.nbytes <= LARGE_BYTES:
         return prepared
     return dataclasses.replace(prepared, initial_model=move_to_file(prepared.initial_model))
 
 
 def validate_same_run(root: Path, prepared: PreparedChain) -> None:
-    """Check that a directory contains this run. **Raises** UsageError if it contains a simulation or another chain."""
+    """Check that a directory contains this run.
+
+    Raises:
+        UsageError: If it contains a simulation or another chain.
+    """
     validate_no_simulation(root)
     genesis = load_genesis(root)
-    if genesis != prepared.genesis:
-        validate_same_model(prepared.task, genesis)
-        if genesis.task == prepared.genesis.task:
-            validate_same_code(genesis.task, genesis.code)
-        raise UsageError(
-            f"The run in {root} was started with other settings, seed or model; "
-            "resume it with its own settings, start a new run with --new, or choose another --dir."
-        )
+    if genesis == prepared.genesis:
+        return
+
+    # These checks come first, because their messages name the difference.
+    validate_same_model(prepared.task, genesis)
+    if genesis.task == prepared.genesis.task:
+        validate_same_code(genesis.task, genesis.code)
+    raise UsageError(
+        f"The run in {root} was started with other settings, seed or model; "
+        "resume it with its own settings, start a new run with --new, or choose another --dir."
+    )
 
 
 @contextmanager
@@ -426,23 +514,31 @@ def open_stores(
     *,
     keep_updates: bool = True,
 ) -> Iterator[Stores]:
-    """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
+    """Open the stores of a run, and lock its directory while they are in use.
 
-    A new directory is created. An existing one must hold the same run. A simulation passes the text of its
-    ``scenario``, and always requires a new directory.
+    Args:
+        root: The run's directory, which is created if it is new, or None for stores in memory.
+        settings: The settings to store with the run.
+        prepared: The chain. An existing directory must hold the same one.
+        scenario: The YAML of a simulation, which always requires a new directory.
+        sites: The names and keys of the sites, to store with a new run.
+        keep_updates: Whether stores in memory keep decided updates, as far as they fit into ``KEPT_BYTES``.
 
-    **Raises** UsageError if the directory holds a run with another genesis, or is in use.
+    Raises:
+        UsageError: If the directory holds a run with another genesis, or is in use.
     """
-    is_secret = scenario is None and (prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
+    has_noise = prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret"
+    is_secret = has_noise and scenario is None  # a scenario's noise follows from its seed
+
     if root is None:
         updates_bytes = 4 * prepared.genesis.model.size * settings.trainers * settings.rounds
         keep_payloads = keep_updates and updates_bytes <= KEPT_BYTES
         noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
-        stores = dataclasses.replace(
-            build_memory_stores(prepared.genesis, keep_payloads=keep_payloads), noise_key=noise_key
-        )
+        stores = build_memory_stores(prepared.genesis, keep_payloads=keep_payloads)
+        stores = dataclasses.replace(stores, noise_key=noise_key)
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
+
     settings = fit_training(settings, prepared.task)  # so that a resumed run shows and compares the rate in force
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
@@ -454,10 +550,12 @@ def open_stores(
             validate_same_run(root, prepared)
             if load_settings(root, settings.params) != settings:
                 save_settings(root, settings)
+
         mark_own(root)
         record_machine(root, describe_machine())
         if scenario is not None:
             write_atomically(root / SCENARIO, [scenario.encode()])
+
         with open_file_stores(root, prepared.genesis) as stores:
             if scenario is None:
                 yield dataclasses.replace(stores, noise_key=open_noise_key(root) if is_secret else None)

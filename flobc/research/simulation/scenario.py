@@ -31,10 +31,15 @@ _TrainingParameters = build_model("TrainingParameters", _list_parameters(TRAININ
 
 def find_key(parameter: str) -> str | None:
     """Return the key under which a scenario holds a parameter of the chain, such as ``run.sync``, or None."""
-    if parameter in ("partition", "validator_partition", "data_dir"):
-        return f"data.{'directory' if parameter == 'data_dir' else parameter}"
-    sections = {"run": _RunParameters, "training": _TrainingParameters}
-    return next((f"{name}.{parameter}" for name, model in sections.items() if parameter in model.model_fields), None)
+    if parameter == "data_dir":
+        return "data.directory"
+    if parameter in ("partition", "validator_partition"):
+        return f"data.{parameter}"
+    if parameter in _RunParameters.model_fields:
+        return f"run.{parameter}"
+    if parameter in _TrainingParameters.model_fields:
+        return f"training.{parameter}"
+    return None
 
 
 class RunScenario(_RunParameters):  # type: ignore[misc,valid-type]  # mypy cannot follow a generated base class
@@ -133,7 +138,7 @@ class SpeedsScenario(FileModel):
 class EventScenario(FileModel):
     """An event that happens to some nodes at the time ``at``. After a crash or leave, a node can ``return``.
 
-    The validators approve a plan for each validator that is to ``join``, and each node that they are to ``remove``.
+    The validators approve a plan for each validator in a ``join`` event, and for each node in a ``remove`` event.
     """
 
     at: Annotated[int, parsed(duration())]

@@ -32,9 +32,15 @@ from flobc.research.simulation.network import Node
 from flobc.research.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario, find_key
 from flobc.text.formatting import show_count
 
+_STARTING_EVENTS = ("join", "return")
+
 
 def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
-    """Check that the values of different keys fit together. **Raises** UsageError that names line and key."""
+    """Check that the values of different keys fit together.
+
+    Raises:
+        UsageError: If they do not. The message names the line and the key.
+    """
     _check_run(scenario, settings, source)
     _check_attacks(scenario, settings, source)
     _check_stragglers(scenario, settings, source)
@@ -46,10 +52,12 @@ def _check_run(scenario: Scenario, settings: ResolvedSettings, source: SourceFil
     admission = settings.params.admission.mode
     sentence = f"has no effect while run.admission is {admission}; leave it out, or use invite."
     source.require(scenario.run.invited is None or admission == "invite", "run.invited", sentence)
+
     if admission != "allowlist":
         joiners = list_joiners(scenario, settings)
         sentence = f"is {admission}, but churn.events has no event of the kind join; add one."
         source.require(joiners, "run.admission", sentence)
+
         members = settings.trainers - len(joiners)
         sentence = f"is less than the {show_count(members, 'trainer')} of the genesis; raise it."
         source.require(members <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
@@ -63,75 +71,97 @@ def _check_stragglers(scenario: Scenario, settings: ResolvedSettings, source: So
         source.require((group.share is None) == bool(group.trainers), path, "needs either the key share or trainers.")
         has_effect = not group.share or group.count_trainers(settings.trainers)
         source.require(has_effect, f"{path}.share", f"rounds to none of {trainers}; raise it.")
+
     total = sum(group.share or 0 for group in groups)
     sentence = f"have shares that add up to {total / PPM:.0%}; lower them to 100% or less."
     source.require(total <= PPM, "speeds.stragglers", sentence)
+
     count = sum(group.count_trainers(settings.trainers) for group in groups)
     source.require(count <= settings.trainers, "speeds.stragglers", f"are {count} of only {trainers}; give fewer.")
 
 
 def _check_attacks(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
-    key = "attacks.trainers"
     try:
         read_attacks(settings)
-        key = "attacks.validators"
+    except UsageError as error:
+        raise source.build_error("attacks.trainers", f"cannot be: {error}") from error
+
+    try:
         validate_counts(map(parse_validator_attack, scenario.attacks.validators), settings.validators, "validator")
     except UsageError as error:
-        raise source.build_error(key, f"cannot be: {error}") from error
+        raise source.build_error("attacks.validators", f"cannot be: {error}") from error
 
 
 def _check_nodes(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     """Check that the nodes named in events, rates and partitions exist."""
     counts = {"trainers": settings.trainers, "validators": settings.validators}
-    churn = scenario.churn
-    partitions = scenario.partitions
     groups: dict[str, tuple[Any, ...]] = {
-        "churn.events": churn.events,
-        "churn.rates": churn.rates,
-        "partitions": partitions,
+        "churn.events": scenario.churn.events,
+        "churn.rates": scenario.churn.rates,
+        "partitions": scenario.partitions,
     }
-    for path, part in ((f"{name}.{index}", part) for name, parts in groups.items() for index, part in enumerate(parts)):
-        source.require(part.trainers or part.validators, path, "names no node; add the key trainers or validators.")
-        for role, count in counts.items():
-            maximum = max(getattr(part, role).numbers, default=0)
-            sentence = f"names number {maximum}, but there are {count} {role}, numbered 0 to {count - 1}."
-            source.require(maximum < count, f"{path}.{role}", sentence)
-    for index, partition in enumerate(partitions):
+
+    for name, parts in groups.items():
+        for index, part in enumerate(parts):
+            path = f"{name}.{index}"
+            source.require(part.trainers or part.validators, path, "names no node; add the key trainers or validators.")
+            for role, count in counts.items():
+                maximum = max(getattr(part, role).numbers, default=0)
+                sentence = f"names number {maximum}, but there are {count} {role}, numbered 0 to {count - 1}."
+                source.require(maximum < count, f"{path}.{role}", sentence)
+
+    for index, partition in enumerate(scenario.partitions):
         is_later = partition.to > partition.from_
         source.require(is_later, f"partitions.{index}.to", "must be later than the partition's from.")
 
 
 def _check_events(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     """Check that each node's events are possible in this order. For example, only a stopped node can return."""
-    runs: dict[Node, tuple[bool, int]] = {}
-    events = sorted(enumerate(scenario.churn.events), key=lambda item: (item[1].at, item[0]))
     members = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
     source.require(members, "churn.events", "lets all validators join later; at least one must be in the genesis.")
-    for index, event in events:
+
+    last_events: dict[Node, EventScenario] = {}
+    for index, event in sorted(enumerate(scenario.churn.events), key=lambda item: item[1].at):
         path = f"churn.events.{index}"
         is_in_time = event.at <= scenario.run.time_limit
         source.require(is_in_time, f"{path}.at", "is after run.time_limit, when the simulation ends; lower it.")
+
         nodes = list_nodes(event, settings, "event", index)
-        named = {node.index for node in nodes if node.role == "validator"}
-        if event.what == "remove":  # a node that is removed keeps running, or stays away
-            members -= named
+        validators = {node.index for node in nodes if node.role == "validator"}
+        if event.what == "remove":  # this neither starts nor stops a node
+            members -= validators
             source.require(members, f"{path}.what", "would leave the chain without validators; remove fewer.")
             continue
-        members |= named if event.what == "join" else set()
+        if event.what == "join":
+            members |= validators
+
         for node in nodes:
-            is_late = event.what == "join" and node in runs  # a node that joins must not have run before
-            running, since = runs.get(node, (event.what != "join", -1))
-            begins = event.what in ("join", "return")
-            is_now = "runs" if running else "does not run"
-            sentence = f"cannot be {event.what} for {node}, which {is_now} at that time."
-            source.require(not is_late and since != event.at and running is not begins, f"{path}.what", sentence)
-            runs[node] = (begins, event.at)
+            _check_next_event(source, f"{path}.what", node, event, last_events.get(node))
+            last_events[node] = event
+
+
+def _check_next_event(
+    source: SourceFile, path: str, node: Node, event: EventScenario, last: EventScenario | None
+) -> None:
+    """Check that an event can follow the ``last`` one that started or stopped this node."""
+    starts = event.what in _STARTING_EVENTS
+    if last is None:
+        is_running = event.what != "join"
+        is_possible = is_running != starts
+    else:  # a node that joins must not have run before
+        is_running = last.what in _STARTING_EVENTS
+        is_possible = is_running != starts and event.what != "join" and event.at != last.at
+
+    status = "runs" if is_running else "does not run"
+    source.require(is_possible, path, f"cannot be {event.what} for {node}, which {status} at that time.")
 
 
 def list_joiners(scenario: Scenario, settings: ResolvedSettings, role: str = "trainer") -> frozenset[int]:
     """Return the numbers of the nodes of a role that join by an event. They do not run at the beginning."""
-    joining = [(index, event) for index, event in enumerate(scenario.churn.events) if event.what == "join"]
-    nodes = (node for index, event in joining for node in list_nodes(event, settings, "event", index))
+    nodes = []
+    for index, event in enumerate(scenario.churn.events):
+        if event.what == "join":
+            nodes += list_nodes(event, settings, "event", index)
     return frozenset(node.index for node in nodes if node.role == role)
 
 
@@ -164,33 +194,54 @@ def load_simulation(
     data_directory: Path | None = None,
     task: Task | None = None,
 ) -> SimulationSpec:
-    """Return the simulation that a file describes, or a dictionary with the same keys.
+    """Load and check a scenario.
 
-    ``changes`` replace the values of its parameters. ``data_directory`` is used if the scenario names no
-    directory for data sets. ``task`` replaces the task that the scenario names.
+    Args:
+        scenario: A file's path, or a dictionary with the same keys.
+        changes: Values that replace those of the scenario's parameters.
+        data_directory: Where data sets are, if the scenario names no directory.
+        task: Replaces the task that the scenario names.
 
-    **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
+    Raises:
+        DataError: If the file cannot be read.
+        UsageError: If the scenario is invalid. The message names the file, line and key.
     """
-    return read_simulation(*load_scenario_text(scenario), changes, data_directory, task)
+    name, text = load_scenario_text(scenario)
+    return read_simulation(name, text, changes, data_directory, task)
 
 
 def load_scenario_text(scenario: Path | str | Mapping[str, Any]) -> tuple[str, str]:
-    """Return a scenario's name for messages, and its YAML. **Raises** DataError if the file cannot be read."""
+    """Return a scenario's name for messages, and its YAML.
+
+    Raises:
+        DataError: If the file cannot be read.
+    """
     if isinstance(scenario, Mapping):
         # JSON is YAML, so a dictionary gets the same checks and messages as a file.
-        return "scenario", json.dumps(
-            dict(scenario), indent=1, default=lambda value: pin_function(value) if callable(value) else spell(value)
-        )
+        return "scenario", json.dumps(dict(scenario), indent=1, default=_spell_value)
+
     path = expand_path(str(scenario))
     return path.name, load_text(path, "scenario", "`flobc docs simulation`")
+
+
+def _spell_value(value: Any) -> str:
+    return pin_function(value) if callable(value) else spell(value)
 
 
 def read_simulation(
     name: str, text: str, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
 ) -> SimulationSpec:
-    """Like ``load_simulation``, but parse ``text``.
+    """Parse and check the YAML of a scenario.
 
-    **Raises** UsageError that names the file ``name``, line and key.
+    Args:
+        name: What messages call the file.
+        text: Its content.
+        changes: Values that replace those of the scenario's parameters.
+        data_directory: Where data sets are, if the scenario names no directory.
+        task: Replaces the task that the scenario names.
+
+    Raises:
+        UsageError: If the scenario is invalid. The message names the file, line and key.
     """
     source, root = parse_document(name, text)
     return dataclasses.replace(check_simulation(source, root, changes, data_directory, task), text=text)
@@ -203,21 +254,33 @@ def check_simulation(
     data_directory: Path | None = None,
     task: Task | None = None,
 ) -> SimulationSpec:
-    """Like ``read_simulation``, but start from the root node of a parsed file.
+    """Check a parsed scenario, and resolve its settings.
 
-    **Raises** UsageError that names file, line and key.
+    Args:
+        source: The file's name and lines, for messages.
+        root: The root node of the file.
+        changes: Values that replace those of the scenario's parameters.
+        data_directory: Where data sets are, if the scenario names no directory.
+        task: Replaces the task that the scenario names.
+
+    Raises:
+        UsageError: If the scenario is invalid. The message names the file, line and key.
     """
     scenario = read_model(Scenario, source, root)
-    given = {**({"data_dir": data_directory} if data_directory else {}), **scenario.given, **(changes or {})}
+    changes = changes or {}
+    defaults = {"data_dir": data_directory} if data_directory else {}
+    given = {**defaults, **scenario.given, **changes}
+
     try:
         settings, task = resolve(given, task, purpose="simulation")
     except ParameterError as error:
         name = error.parameter.partition(".")[0]
-        if name in (changes or {}):  # the mistake is not in the file
+        if name in changes:  # the mistake is not in the file
             raise
         key = find_key(name) or f"run.{name}"
         raise source.build_error(key, f"cannot be applied: {error}") from error
-    if "attack" in (changes or {}):
+
+    if "attack" in changes:
         sentence = "would be replaced by --attack; give the trainers' attacks in one place."
         source.require(not scenario.attacks.trainers, "attacks.trainers", sentence)
         read_attacks(settings)
@@ -229,15 +292,20 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
     """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
     trainers, validators = derive_identities(settings)
-    late = list_joiners(simulation.scenario, settings) if settings.params.admission.mode != "allowlist" else frozenset()
-    members = [key.public_key for index, key in enumerate(trainers) if index not in late]
-    added = list_joiners(simulation.scenario, settings, "validator")
-    first = [key.public_key for index, key in enumerate(validators) if index not in added]
+
+    # With an allowlist, a trainer that joins later is in the genesis already.
+    is_allowlist = settings.params.admission.mode == "allowlist"
+    late_trainers = frozenset() if is_allowlist else list_joiners(simulation.scenario, settings)
+    late_validators = list_joiners(simulation.scenario, settings, "validator")
+    first_trainers = [key.public_key for index, key in enumerate(trainers) if index not in late_trainers]
+    first_validators = [key.public_key for index, key in enumerate(validators) if index not in late_validators]
+
     assign_all_nodes(task)
     names = name_members(trainers, validators, shards)
     agreements = find_agreements(settings, task, trainers, shards)
-    genesis, initial = build_genesis(settings, task, members, first, agreements, names)
+    genesis, initial = build_genesis(settings, task, first_trainers, first_validators, agreements, names)
     if genesis.params.privacy.noise:
         genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
+
     fitted = fit_to_model(settings, task, genesis.model)
     return PreparedChain(task, fitted, genesis, initial, trainers, validators, names)

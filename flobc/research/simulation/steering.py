@@ -29,31 +29,41 @@ def build_training_plan(state: ChainState, wanted: TrainSettings) -> Plan | None
     """Return the plan that puts these settings in force, or None if they are."""
     if decode_train_settings(state.configuration.training) == wanted:
         return None
-    return Plan(state.chain, state.configured_at, replace(state.configuration, training=encode_train_settings(wanted)))
+
+    configuration = replace(state.configuration, training=encode_train_settings(wanted))
+    return Plan(state.chain, state.configured_at, configuration)
 
 
 def build_approval(state: ChainState, validator: Identity, plan: Plan | None) -> bytes | None:
     """Return the record with which a validator approves ``plan`` or no plan; None if it would have no effect."""
-    last = state.core.approvals.get(validator.public_key, ApprovalEntry(0, None))
-    if validator.public_key not in state.validators or last.plan == (plan and compute_digest(plan)):
+    if validator.public_key not in state.validators:
         return None
-    return encode_record(sign(Approve(state.chain, validator.public_key, last.number + 1, plan), validator))
+
+    last = state.core.approvals.get(validator.public_key, ApprovalEntry(0, None))
+    plan_digest = None if plan is None else compute_digest(plan)
+    if last.plan == plan_digest:
+        return None
+
+    approval = Approve(state.chain, validator.public_key, last.number + 1, plan)
+    return encode_record(sign(approval, validator))
 
 
 def describe_steering(state: ChainState, wanted: TrainSettings, rounds: int) -> list[str]:
     """Return sentences on how the training of a resumed run changes, and on rounds after the end of its schedule."""
-    sentences = []
     before = list_train_settings(decode_train_settings(state.configuration.training))
     changes = [
         f"{PARAMETERS[name].flag} {PARAMETERS[name].show(value)}"
         for name, value in list_train_settings(wanted).items()
         if value not in (None, before[name])
     ]
+
+    sentences = []
     if changes:
         sentences.append(
             f"Block {state.height + 1} changes the training to {' '.join(changes)}. Round {state.height + 2} is the "
             f"first to use this, with the learning rate {wanted.at_round(state.height + 1).learning_rate:.3g}."
         )
+
     if state.height and wanted.schedule != "constant" and wanted.schedule_rounds < rounds:
         sentences.append(
             f"The {wanted.schedule} schedule ends in round {wanted.schedule_rounds}, and later rounds keep its last "

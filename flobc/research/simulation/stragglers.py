@@ -13,9 +13,16 @@ from flobc.research.simulation.scenario import SpeedsScenario
 
 
 class Speeds:
-    """The durations of trainings.
+    """The durations of trainings. Each trainer has its own mean, and its single trainings vary around it.
 
-    Each trainer has its own mean duration, and its single trainings vary around this mean.
+    Args:
+        scenario: The distribution of the means, and the groups of stragglers.
+        trainers: The number of trainers.
+        seed: The run's seed, from which all durations follow.
+        sites: The name of each trainer's site, by which a scenario can name stragglers.
+
+    Raises:
+        UsageError: If a straggler's name is unknown or repeated.
     """
 
     def __init__(self, scenario: SpeedsScenario, trainers: int, seed: int, sites: Sequence[str] = ()) -> None:
@@ -43,8 +50,10 @@ class Speeds:
 
 
 def _choose_stragglers(scenario: SpeedsScenario, trainers: int, seed: int, sites: Sequence[str]) -> dict[int, float]:
-    """Return the slowdown factor of each straggler. **Raises** UsageError if a name is unknown or repeated."""
+    """Return the slowdown factor of each straggler, by its number."""
     ranked = sorted(range(trainers), key=lambda number: (derive_bits(seed, "straggler", number), number))
+
+    # Groups that name their trainers come first, so that a random share takes only the others.
     factors: dict[int, float] = {}
     for group in sorted(scenario.stragglers, key=lambda group: not group.trainers):
         free = [index for index in ranked if index not in factors]

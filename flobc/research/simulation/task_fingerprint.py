@@ -40,22 +40,28 @@ def record_fingerprint(root: Path, prepared: PreparedChain, shards: Shards) -> N
     """Store the fingerprint in a run without blocks. A task with an encoding has digests of its data instead."""
     if has_capability(prepared.task, ProcessTask):  # a trial would use up steps of its first trainer
         return
-    if not load_height(root) and not has_capability(prepared.task, ExplainedTask):
-        stored = {"machine": _describe_machine(prepared), "fingerprint": _compute(prepared, shards)}
-        write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
+    if load_height(root) or has_capability(prepared.task, ExplainedTask):
+        return
+
+    stored = {"machine": _describe_machine(prepared), "fingerprint": _compute(prepared, shards)}
+    write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
 
 
 def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> None:
     """Check that the task computes what it did when the run began. Warn if a difference may have another cause.
 
-    **Raises** UsageError, and DataError if the stored fingerprint is damaged.
+    Raises:
+        UsageError: If the task repeatably computes something else on the same machine.
+        DataError: If the stored fingerprint is damaged.
     """
     stored = load_json(root / _FILE, _read, "restore it, or delete it")
     if stored is None or not load_height(root):
         return
     machine, before = stored
     now = _compute(prepared, shards)
-    if unmatched := sorted(before.keys() ^ now.keys()):
+
+    unmatched = sorted(before.keys() ^ now.keys())
+    if unmatched:
         logger.warning(
             "The task %s has changed since the run in %s began: %s was measured only then or only now. Earlier rounds "
             "keep their metrics, and blocks their metric; for new ones, choose another directory.",
@@ -63,9 +69,11 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
             root,
             unmatched[0],
         )
+
     name = _find_difference(before, now)
     if name is None:
         return
+
     found = (
         f"The task {prepared.task.name} differs from the one with which the run in {root} began: {name} is "
         f"{now[name]:.7g}, but was {before[name]:.7g}"
@@ -83,10 +91,14 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
 def _compute(prepared: PreparedChain, shards: Shards) -> Fingerprint:
     task = prepared.task
     model = prepared.initial_model
+
     if prepared.genesis.params.privacy.noise:  # nothing is computed from training examples without noise
-        shard, settings = shards.validators[0], task.default_settings
+        shard = shards.validators[0]
+        settings = task.default_settings
     else:
-        shard, settings = shards.trainers[0], decode_train_settings(prepared.genesis.training)
+        shard = shards.trainers[0]
+        settings = decode_train_settings(prepared.genesis.training)
+
     with limited_threads(), np.errstate(all="ignore"):
         change = train_briefly(task, model, shard, replace(settings, round=1), seed=0)
         tested = measure(task, model, shards.test) if len(shards.test) else {}
@@ -100,8 +112,11 @@ def _compute(prepared: PreparedChain, shards: Shards) -> Fingerprint:
 
 
 def _find_difference(before: Fingerprint, now: Fingerprint) -> str | None:
-    shared = (name for name in before if name in now)
-    return next((name for name in shared if not np.isclose(now[name], before[name], _TOLERANCE, 0, True)), None)
+    """Return the name of the first number that both fingerprints have and that differs, or None."""
+    for name, value in before.items():
+        if name in now and not np.isclose(now[name], value, rtol=_TOLERANCE, atol=0, equal_nan=True):
+            return name
+    return None
 
 
 def _describe_machine(prepared: PreparedChain) -> str:

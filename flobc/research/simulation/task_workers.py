@@ -48,23 +48,31 @@ _worker_task: Task
 
 
 class TaskInProcesses(RemoteTraining):
-    """A :class:`~flobc.Task` that uses ``count`` worker processes to train and score many models at once.
+    """A :class:`~flobc.Task` that uses worker processes to train and score many models at once.
 
-    Each worker calls ``build_task`` to get a task that equals ``task``. A call waits while all workers are busy.
+    A call waits while all workers are busy, and raises ``WorkerDied`` if a worker was killed.
 
-    **Raises** whatever keeps the workers from getting their task. Calls raise WorkerDied if a worker was killed.
+    Args:
+        task: The task, which answers the calls that stay in this process.
+        build_task: Called once in each worker, to get a task that equals ``task``.
+        count: The number of workers.
+
+    Raises:
+        Exception: Whatever keeps the workers from getting their task.
     """
 
     def __init__(self, task: Task, build_task: Callable[[], Task], count: int) -> None:
         # Unlike pickle, cloudpickle sends the classes and functions of a script, which workers cannot import.
         self._pool = ProcessPool(count, _initialize_worker, (cloudpickle.dumps(build_task),))
-        try:
-            for started in [self._pool.submit(os.getpid) for _ in range(count)]:
-                self._pool.get_result(started)
+        try:  # start the workers now, so that the caller can still fall back to one process
+            probes = [self._pool.submit(os.getpid) for _ in range(count)]
+            for probe in probes:
+                self._pool.get_result(probe)
         except BaseException:
             self.close()
             raise
-        # calls for a single model run in this process, except for tests
+
+        # Calls for a single model run in this process, except for tests.
         self.name = task.name
         self.default_settings = task.default_settings
         self.model_info = task.model_info
@@ -74,6 +82,7 @@ class TaskInProcesses(RemoteTraining):
         self.evaluate = task.evaluate
         self.get_chain_metric = functools.partial(get_chain_metric, task)
         self.prefers_many = functools.partial(prefers_many, task)
+
         if has_capability(task, PartitionedTask):
             self.load_partitions = task.load_partitions
         if has_capability(task, LoopDeclaringTask):
@@ -83,33 +92,33 @@ class TaskInProcesses(RemoteTraining):
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
     ) -> list[TrainResult]:
         """Call the task's ``train_many`` in a worker process."""
-        return self._ask(train_many, vectors, shards, settings, seeds)
+        return self._call_in_worker(train_many, vectors, shards, settings, seeds)
 
     def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
         """Call the task's ``evaluate_many`` in a worker process."""
-        return self._ask(evaluate_many, vectors, examples)
+        return self._call_in_worker(evaluate_many, vectors, examples)
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
         """Call the function ``evaluate_with_metric`` in a worker process."""
-        return self._ask(evaluate_with_metric, vector, examples, name)
+        return self._call_in_worker(evaluate_with_metric, vector, examples, name)
 
     def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
         """Call the task's ``judge_many`` in a worker process."""
-        return self._ask(judge_many, vectors, examples)
+        return self._call_in_worker(judge_many, vectors, examples)
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
         """Call the function ``measure`` in a worker process."""
-        return self._ask(measure, vector, examples)
+        return self._call_in_worker(measure, vector, examples)
 
     def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
         """Call the function ``train_updates`` in a worker process."""
-        return self._ask(train_updates, coding, base, [_load_residual(training) for training in trainings])
+        return self._call_in_worker(train_updates, coding, base, [_load_residual(training) for training in trainings])
 
     def close(self) -> None:
         """End all worker processes."""
         self._pool.kill()
 
-    def _ask(self, work: Callable[..., T], *arguments: Any) -> T:
+    def _call_in_worker(self, work: Callable[..., T], *arguments: Any) -> T:
         result: T = self._pool.call(_call_with_task, work, cloudpickle.dumps(arguments))
         return result
 

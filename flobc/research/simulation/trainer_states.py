@@ -25,6 +25,7 @@ class TrainerStates:
         self._temporary = None
         self.files = None
         self.feedback: list[bytes] = []
+
         if is_stateful(task):
             if directory is None:
                 self._temporary = tempfile.TemporaryDirectory(prefix="flobc-states-")
@@ -43,9 +44,10 @@ class TrainerStates:
         task = self._task
         if self.files is None or not has_capability(task, FeedbackTask) or not task.get_feedback_receiver():
             return
-        for each in range(len(self.feedback) + 1, height + 1):
-            results = self.files.read_feedback(each)
-            if results is None and each == height:
+
+        for missing_height in range(len(self.feedback) + 1, height + 1):
+            results = self.files.read_feedback(missing_height)
+            if results is None and missing_height == height:
                 results = task.compute_feedback(load_model(), tuple(self.feedback), self._read(self.files, height))
                 self.files.write_feedback(height, results)
             self.feedback.append(results or b"")

@@ -42,7 +42,7 @@ FIRST_ENTROPY = bytes(8)
 
 
 @dataclass(frozen=True)
-class _Waiting:
+class _PendingTraining:
     training: Training
     due_ms: int
     finish: Finish[Any]
@@ -51,10 +51,10 @@ class _Waiting:
 
 
 @dataclass
-class _Gathering:
+class _Queue:
     """The trainings of a group that have not begun. ``planned_ms``: when the group is examined next."""
 
-    waiting: list[_Waiting] = field(default_factory=list)
+    waiting: list[_PendingTraining] = field(default_factory=list)
     planned_ms: int = -1
 
 
@@ -65,7 +65,7 @@ class TrainingPool:
     """Collects trainings that start from the same model, and computes them together when the first one is due.
 
     Which trainings are computed together depends only on virtual time. So the result is the same with any number of
-    threads. Models that do not profit from joint training are trained separately on all threads. With a real-time
+    threads. Models that do not profit from batched training are trained separately on all threads. With a real-time
     clock, each training starts at once. All methods run on the simulation's loop.
     """
 
@@ -73,7 +73,8 @@ class TrainingPool:
         self._is_virtual = is_virtual
         self._engine = engine
         self._clock = clock
-        self._groups: dict[_Group, _Gathering] = {}
+        self._groups: dict[_Group, _Queue] = {}
+
         size = max(1, engine.genesis.model.size)
         self._pass_size = min(MAX_PASS, max(2, MAX_PASS_FLOATS // size))
         self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // size)
@@ -88,13 +89,14 @@ class TrainingPool:
     ) -> None:
         """Add a training. After ``duration_ms``, call ``done`` with its result, if ``is_wanted`` still returns True."""
         if not self._is_virtual:
-            self._submit([_Waiting(training, self._clock.now_ms, finish, done, is_wanted)])
+            self._submit([_PendingTraining(training, self._clock.now_ms, finish, done, is_wanted)])
             return
+
         group = (training.model, training.settings)
-        item = _Waiting(training, self._clock.now_ms + duration_ms, finish, done, is_wanted)
-        gathering = self._groups.setdefault(group, _Gathering())
-        gathering.waiting.append(item)
-        if gathering.planned_ms < 0 or item.due_ms < gathering.planned_ms:
+        item = _PendingTraining(training, self._clock.now_ms + duration_ms, finish, done, is_wanted)
+        queue = self._groups.setdefault(group, _Queue())
+        queue.waiting.append(item)
+        if queue.planned_ms < 0 or item.due_ms < queue.planned_ms:
             self._plan(group, item.due_ms)
 
     def _plan(self, group: _Group, due_ms: int) -> None:
@@ -104,47 +106,51 @@ class TrainingPool:
 
     def _begin(self, group: _Group) -> None:
         """Compute the trainings of a group that are due. They are computed in blocks to limit memory."""
-        gathering = self._groups.get(group)
+        queue = self._groups.get(group)
         now_ms = self._clock.now_ms
-        if gathering is None or gathering.planned_ms != now_ms:
+        if queue is None or queue.planned_ms != now_ms:
             return
-        waiting = [item for item in gathering.waiting if item.is_wanted()]
-        # a stable sort: trainings that are due at the same time keep their order
+
+        waiting = [item for item in queue.waiting if item.is_wanted()]
+        # The sort is stable, so trainings that are due at the same time keep their order.
         waiting.sort(key=lambda item: item.due_ms)
-        block: list[_Waiting] = []
+        block: list[_PendingTraining] = []
         if waiting and waiting[0].due_ms <= now_ms:
             block = waiting[: self._block_size]
             waiting = waiting[self._block_size :]
-        gathering.waiting = waiting
+
+        queue.waiting = waiting
         if waiting:
             self._plan(group, waiting[0].due_ms)
         else:
             del self._groups[group]
+
         # Group similar shards, because in one pass all models take as many steps as the longest.
         block.sort(key=lambda item: len(item.training.shard))
-        together = self._pass_size if block and prefers_many(self._engine.task, block[0].training.shard) else 1
-        for start in range(0, len(block), together):
-            self._submit(block[start : start + together])
+        is_batched = bool(block) and prefers_many(self._engine.task, block[0].training.shard)
+        pass_size = self._pass_size if is_batched else 1
+        for start in range(0, len(block), pass_size):
+            self._submit(block[start : start + pass_size])
 
-    def _submit(self, items: list[_Waiting]) -> None:
+    def _submit(self, items: list[_PendingTraining]) -> None:
         trainings = [item.training for item in items]
         finishes = [item.finish for item in items]
         first_ms = min(item.due_ms for item in items)
 
-        def hand_out(results: list[Any]) -> None:
+        def schedule_deliveries(results: list[Any]) -> None:
             for item, result in zip(items, results, strict=True):
                 delay_ms = item.due_ms - self._clock.now_ms
-                self._clock.call_later(max(0, delay_ms), functools.partial(_give, item, result))
+                self._clock.call_later(max(0, delay_ms), functools.partial(_deliver, item, result))
 
         self._clock.submit(
             "train",
             lambda: train_batch(self._engine, trainings, finishes),
             first_ms - self._clock.now_ms,
-            hand_out,
+            schedule_deliveries,
         )
 
 
-def _give(item: _Waiting, result: Any) -> None:
+def _deliver(item: _PendingTraining, result: Any) -> None:
     if item.is_wanted():
         item.done(result)
 
@@ -153,9 +159,22 @@ def _give(item: _Waiting, result: Any) -> None:
 class Trainers:
     """All trainers. Only awake trainers have a node. For every trainer, the last header that it signed is kept.
 
-    The functions get a trainer's number first. ``publish`` also gets a payload, and for how many milliseconds it has
-    waited. ``on_abandoned`` gets the base of a training that took too long, ``ask_to_join`` a request to join, and
-    ``announce`` an announcement. ``build_join`` returns the request to join, or None if the trainer is in the genesis.
+    Each of the functions below gets a trainer's number first.
+
+    Attributes:
+        context: What all trainers' nodes share.
+        identities: Each trainer's key, by its number.
+        shards: Each trainer's examples, by its number.
+        adversary: Turns some trainers into attackers.
+        clock: The simulation's clock.
+        speeds: The virtual duration of each training.
+        pool: Computes the trainings.
+        publish: Gets a signed payload, and for how many milliseconds its trainer has held it back.
+        on_abandoned: Gets the base height of a training that took too long.
+        ask_to_join: Gets an encoded request to join.
+        announce: Gets an announcement.
+        build_join: Returns the trainer's request to join, or None if it is in the genesis.
+        open_residuals: Returns the store of the trainer's residuals.
     """
 
     context: TrainerContext
@@ -173,7 +192,7 @@ class Trainers:
     open_residuals: Callable[[int], ModelStore]
 
     def __post_init__(self) -> None:
-        self._awake: dict[int, _Awake] = {}
+        self._awake: dict[int, _AwakeTrainer] = {}
         self._signed: dict[int, UpdateHeader] = {}
         self.starts: Counter[int] = Counter()
         self.open_residuals = functools.cache(self.open_residuals)  # they last while a trainer sleeps
@@ -188,9 +207,11 @@ class Trainers:
         trainer = self._awake.get(index)
         if trainer is None:
             signed = [self._signed[index]] if index in self._signed else []
-            trainer = self._awake[index] = _Awake(self, index, state, signed)
+            trainer = _AwakeTrainer(self, index, state, signed)
+            self._awake[index] = trainer
         elif trainer.state.height < state.height:
             trainer.state = state
+
         trainer.is_leaving = False
         trainer.node.step()
 
@@ -223,20 +244,20 @@ class Trainers:
         """Record the last header that each trainer signed before a restart, given by the trainer's key."""
         for index, identity in enumerate(self.identities):
             if identity.public_key in headers:
-                self._note(index, headers[identity.public_key])
+                self._record_signed(index, headers[identity.public_key])
 
     def send(self, index: int, payload: Payload) -> None:
         """Publish a signed payload and remember its header."""
-        self._note(index, payload.header)
+        self._record_signed(index, payload.header)
         self.publish(index, payload, self._awake[index].waited_ms)
 
-    def _note(self, index: int, header: UpdateHeader) -> None:
+    def _record_signed(self, index: int, header: UpdateHeader) -> None:
         last = self._signed.get(index)
         if last is None or (header.base_height, header.k) > (last.base_height, last.k):
             self._signed[index] = header
 
 
-class _Awake(Follower):
+class _AwakeTrainer(Follower):
     """A trainer that is awake. It knows the chain up to the newest head that has reached it."""
 
     def __init__(self, trainers: Trainers, index: int, state: ChainState, signed: list[UpdateHeader]) -> None:
@@ -247,12 +268,21 @@ class _Awake(Follower):
         self.is_leaving = False
         self._trainers = trainers
         self._index = index
-        identity = trainers.identities[index]
-        shard = trainers.shards[index]
-        spec = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.open_residuals(index))
+
+        spec = TrainerSpec(
+            index,
+            trainers.identities[index],
+            trainers.shards[index],
+            signed=signed,
+            join=trainers.build_join(index),
+            residuals=trainers.open_residuals(index),
+        )
+
         # A trainer that crashed has a new masking key, but a resumed run must repeat its round with the old one.
-        environment = Environment(self, self.clock, trainers.speeds.durations, trainers.starts[index].to_bytes(8))
+        entropy = trainers.starts[index].to_bytes(8)
         trainers.starts[index] += 1
+        environment = Environment(self, self.clock, trainers.speeds.durations, entropy)
+
         send = functools.partial(trainers.send, index)
         self.node = TrainerNode(
             environment,
@@ -276,7 +306,7 @@ class _Awake(Follower):
         """Add a training to the pool of all trainers. Its duration is drawn for this training."""
         self.trainings += 1
 
-        def give(result: R | None) -> None:
+        def deliver(result: R | None) -> None:
             self.trainings -= 1
             done(result)
             if self.clock.is_running:
@@ -285,10 +315,10 @@ class _Awake(Follower):
 
         duration_ms = self._trainers.speeds.draw_training_ms(self._index, training.seed)
         if self._index in self._trainers.adversary.omniscient:
-            wait = functools.partial(self._wait, training, finish, give)
+            wait = functools.partial(self._wait, training, finish, deliver)
             self._trainers.pool.add(training, duration_ms, lambda base, made: (base, made), wait, self._is_running)
         else:
-            self._trainers.pool.add(training, duration_ms, finish, give, self._is_running)
+            self._trainers.pool.add(training, duration_ms, finish, deliver, self._is_running)
 
     def _is_running(self) -> bool:
         return self.clock.is_running
@@ -297,22 +327,26 @@ class _Awake(Follower):
         self,
         training: Training,
         finish: Finish[R],
-        give: Callable[[R | None], None],
+        deliver: Callable[[R | None], None],
         result: tuple[Vector, TrainedUpdate] | None,
     ) -> None:
         """Put off the ``finish`` of an omniscient attacker until it knows the honest updates."""
-        if result is None or (vector := result[1].vector) is None:
-            give(None)
+        if result is None:
+            deliver(None)
             return
         base, trained = result
+        if trained.vector is None:
+            deliver(None)
+            return
+
         trained_ms = self.clock.now_ms
 
         def send(forged: R) -> None:
             self.waited_ms = self.clock.now_ms - trained_ms
-            give(forged)
+            deliver(forged)
 
         def forge() -> None:
             self.clock.submit("forge", lambda: finish(base, trained), 0, send)
 
-        attacker = WaitingAttacker(self._index, training.settings, base, vector, self._is_running, forge)
+        attacker = WaitingAttacker(self._index, training.settings, base, trained.vector, self._is_running, forge)
         self._trainers.adversary.hold(attacker)

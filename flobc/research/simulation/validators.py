@@ -71,7 +71,8 @@ class VirtualValidator:
     def _deliver(self, at_ms: int, item: UpdateHeader | Announcement | Entry) -> None:
         """Put an item into the inbox, and schedule the first poll after its arrival."""
         heapq.heappush(self._inbox, (at_ms, next(self._order), item))
-        tick_ms = -(-at_ms // self.poll_ms) * self.poll_ms
+
+        tick_ms = -(-at_ms // self.poll_ms) * self.poll_ms  # rounded up to a multiple of ``poll_ms``
         if tick_ms not in self._planned:
             self._planned.add(tick_ms)
             self.simulation.call_later(tick_ms - self.simulation.now_ms, self._poll)
@@ -79,10 +80,12 @@ class VirtualValidator:
     def _poll(self) -> None:
         now_ms = self.simulation.now_ms
         self._planned.discard(now_ms)
-        has_read = self.follower.offset
+        offset_before = self.follower.offset
+
+        # Payloads that arrive one after the other are passed on together.
         headers: list[UpdateHeader] = []
         while self._inbox and self._inbox[0][0] <= now_ms:
-            item = heapq.heappop(self._inbox)[2]
+            _, _, item = heapq.heappop(self._inbox)
             if isinstance(item, UpdateHeader):
                 headers.append(item)
                 continue
@@ -92,8 +95,9 @@ class VirtualValidator:
             else:
                 self.follower.take([item])
         self._take_payloads(headers)
+
         # If the scorer is busy, new payloads alone need no step: they form the scorer's next batch.
-        is_waiting = self.follower.offset == has_read and self.clock.jobs["score"] > 0
+        is_waiting = self.follower.offset == offset_before and self.clock.jobs["score"] > 0
         if self.clock.is_running and not is_waiting:
             self.node.step()
 
