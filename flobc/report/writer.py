@@ -46,7 +46,7 @@ def build_rows_csv(rows: Sequence[Mapping[str, Any]]) -> str:
 
 def _flatten_counts(row: Mapping[str, Any]) -> dict[str, int]:
     """Return the counts in a row's dictionaries, each under the title of its column."""
-    counts = {}
+    counts: dict[str, int] = {}
     for name, value in row.items():
         if isinstance(value, dict):
             counts |= {f"{name}_{key}": count for key, count in value.items()}
