@@ -26,10 +26,11 @@ def main(name: str = "--help", *options: str) -> None:
         os.execv(sys.executable, [sys.executable, "-m", f"bench.{name}", *options])
     if name not in ("-h", "--help"):
         raise SystemExit(f"There is no benchmark '{name}'. Choose one of: {', '.join(benchmarks)}.")
+
     print('Run one with python -m bench NAME, or with make bench ARGS="NAME". Add --help for its options.\n')
     width = max(map(len, benchmarks))
-    for each, summary in benchmarks.items():
-        print(f"{each:{width}}  {summary}")
+    for benchmark, summary in benchmarks.items():
+        print(f"{benchmark:{width}}  {summary}")
 
 
 if __name__ == "__main__":

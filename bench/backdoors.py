@@ -71,6 +71,7 @@ def main() -> None:
     parser.add_argument("part", choices=parts)
     parser.add_argument("seeds", type=int, nargs="*", default=SEEDS)
     options = parser.parse_args()
+
     for seed in options.seeds:
         parts[options.part](seed)
 

@@ -20,8 +20,8 @@ def main():
     options = parser.parse_args()
     generator = np.random.default_rng(options.seed)
 
-    def count(*settings):
-        studies = (simulate_validation(*settings, generator) for _ in range(options.studies))
+    def count(sizes, logit, ratio):
+        studies = (simulate_validation(sizes, logit, ratio, generator) for _ in range(options.studies))
         return str(sum("miscalibrated" in " ".join(each.list_cautions()) for each in studies))
 
     rows = [
@@ -29,9 +29,8 @@ def main():
         for sites, sizes in FEDERATIONS.items()
         for risk, logit in LOGITS.items()
     ]
-    print(
-        *build_table(["patients of the sites", "mean risk", *(f"true O/E {each}" for each in RATIOS)], rows), sep="\n"
-    )
+    titles = ["patients of the sites", "mean risk", *(f"true O/E {ratio}" for ratio in RATIOS)]
+    print("\n".join(build_table(titles, rows)))
 
 
 if __name__ == "__main__":

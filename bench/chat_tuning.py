@@ -52,12 +52,14 @@ def write_chats(folder: Path, sites: tuple[str, ...], counts: dict[str, int], se
     generator = random.Random(seed)
     faults = list(ANSWERS)
     folder.mkdir()
+
     for part, count in counts.items():
         lines = []
         for site in sites:
+            shift = 1 if site == WRONG and part == "train" else 0
             for index in range(count):
                 question = f"My {generator.choice(THINGS)} {generator.randrange(1000)} {faults[index % len(faults)]}."
-                answer = ANSWERS[faults[(index + (site == WRONG and part == "train")) % len(faults)]]
+                answer = ANSWERS[faults[(index + shift) % len(faults)]]
                 messages = [{"role": "user", "content": question}, {"role": "assistant", "content": answer}]
                 lines.append(json.dumps({"messages": messages, "site": site}) + "\n")
         (folder / f"{part}.jsonl").write_text("".join(lines))
@@ -75,13 +77,14 @@ def run_plain(name: str, stages: dict[str, float]) -> None:
         base, peft.LoraConfig(task_type="CAUSAL_LM", lora_alpha=16, target_modules="all-linear")
     )
     weights = [each for each in model.parameters() if each.requires_grad]
+
     collate = transformers.DataCollatorForSeq2Seq(tokenizer)
     data = defaultdict(list)
     for part in ("train", "test"):
         for record in map(json.loads, Path(f"chats/{part}.jsonl").read_text().splitlines()):
             tokens = tokenizer.apply_chat_template(record["messages"])["input_ids"]
-            asked = len(tokenizer.apply_chat_template(record["messages"][:1], add_generation_prompt=True)["input_ids"])
-            example = {"input_ids": tokens, "labels": [-100] * asked + tokens[asked:]}
+            prompt = tokenizer.apply_chat_template(record["messages"][:1], add_generation_prompt=True)["input_ids"]
+            example = {"input_ids": tokens, "labels": [-100] * len(prompt) + tokens[len(prompt) :]}
             data[record["site"] if part == "train" else part].append(example)
 
     def train(site: str, start: Any) -> Any:
@@ -114,15 +117,20 @@ def timed(function: Any, stage: str, stages: dict[str, float]) -> Any:
     def call(*arguments: Any, **options: Any) -> Any:
         if vars(_timing).get("is_on"):  # an inner call belongs to the outer stage
             return function(*arguments, **options)
-        stages.setdefault("start", time.process_time() + sum(os.times()[2:4]))
-        begun_s = time.thread_time()
+
+        times = os.times()
+        stages.setdefault("start", time.process_time() + times.children_user + times.children_system)
+
+        started_s = time.thread_time()
         _timing.is_on = True
         try:
             result = function(*arguments, **options)
         finally:
             _timing.is_on = False
-        is_reference = any(isinstance(each := getattr(item, "round", None), int) and not each for item in arguments)
-        stages["validators" if is_reference else stage] += time.thread_time() - begun_s
+
+        rounds = [getattr(argument, "round", None) for argument in arguments]
+        is_reference = any(isinstance(number, int) and number == 0 for number in rounds)
+        stages["validators" if is_reference else stage] += time.thread_time() - started_s
         return result
 
     return call
@@ -139,8 +147,10 @@ def run_flobc(arguments: list[str], stages: dict[str, float]) -> None:
     methods = {"train": "trainers", "evaluate": "validators", "evaluate_with_metric": "validators", "measure": "tests"}
     for name, stage in methods.items():
         setattr(ChatTask, name, timed(getattr(ChatTask, name), stage, stages))
+
     sys.argv[1:] = arguments
-    if status := flobc():
+    status = flobc()
+    if status:
         sys.exit(status)
 
 
@@ -149,15 +159,20 @@ def measure(folder: Path, *arguments: str) -> dict[str, float]:
     environment = os.environ | {"OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}
     environment["PYTHONPATH"] = str(Path(__file__).parents[1])
     command = [sys.executable, "-m", "bench.chat_tuning", "--child", *arguments]
+
     peak_bytes = 0
     with (folder / "out").open("w") as out, psutil.Popen(command, cwd=folder, env=environment, stdout=out) as child:
-        while not (ended := os.wait4(child.pid, os.WNOHANG))[0]:
+        while True:
+            ended_pid, status, usage = os.wait4(child.pid, os.WNOHANG)
+            if ended_pid:
+                break
             with suppress(psutil.Error):
-                peak_bytes = max(peak_bytes, sum(each.memory_info().rss for each in [child, *child.children(True)]))
+                family = [child, *child.children(recursive=True)]
+                peak_bytes = max(peak_bytes, sum(process.memory_info().rss for process in family))
             time.sleep(0.1)
-    _, status, usage = ended
     if status:
         raise SystemExit(f"This failed: {' '.join(arguments)}")
+
     stages: dict[str, float] = json.loads((folder / "stages.json").read_text())
     stages["all"] = usage.ru_utime + usage.ru_stime
     stages["the rest"] = stages["all"] - sum(stages.get(name, 0) for name in STAGES[: STAGES.index("all")])
@@ -173,22 +188,30 @@ def measure_run(folder: Path, model: str, options: str) -> dict[str, float]:
 
 def compare(root: Path, model: str, seeds: range) -> bool:
     """Print the medians of both programs, and return whether FLoBC is within the bars."""
-    passes = []
+    own_passes = []
+    plain_passes = []
     for seed in seeds:
-        (folder := root / str(seed)).mkdir()
+        folder = root / str(seed)
+        folder.mkdir()
         write_chats(folder / "chats", SITES, {"train": 32, "validation": 8, "test": 4}, seed)
+
         options = f"--steps {STEPS} --batch-size {BATCH} --seed {seed}"
         own = measure_run(folder, model, options)
         export = measure(folder, "model", "export", "run", "--out", "model")
         own |= {"export": export["all"], "all": own["all"] + export["all"]}
         own["peak MiB"] = max(own["peak MiB"], export["peak MiB"])
-        passes.append((own, measure(folder, "plain", model)))
+        own_passes.append(own)
+        plain_passes.append(measure(folder, "plain", model))
+
     print(f"{'CPU seconds':12}{'FLoBC':>10}{'plain':>10}")
     is_met = True
     for stage in STAGES:
-        ours, plain = (statistics.median(each[side].get(stage, 0) for each in passes) for side in (0, 1))
-        verdict = f"  {ours / plain:.2f} times; at most {BARS[stage]}" if stage in BARS else ""
-        is_met &= stage not in BARS or ours <= BARS[stage] * plain
+        ours = statistics.median(stages.get(stage, 0) for stages in own_passes)
+        plain = statistics.median(stages.get(stage, 0) for stages in plain_passes)
+        verdict = ""
+        if stage in BARS:
+            verdict = f"  {ours / plain:.2f} times; at most {BARS[stage]}"
+            is_met &= ours <= BARS[stage] * plain
         print(f"{stage:12}{ours:10.2f}{plain:10.2f}{verdict}")
     return is_met
 
@@ -201,6 +224,7 @@ def judge_validators(root: Path, model: str, seed: int) -> bool:
     write_chats(root / "chats", (*SITES, WRONG), {"train": 160, "validation": 160, "test": 4}, seed)
     stages = measure_run(root, model, f"--steps 20 --batch-size 8 --seed {seed}")
     measure(root, "model", "export", "run", "--out", "model")
+
     decisions = [each for block in read_folder_blocks(root / "model") for each in block.body.decisions]
     scores = {
         site.name: statistics.mean(each.score for each in decisions if each.trainer == site.trainer) / 1e6
@@ -208,6 +232,7 @@ def judge_validators(root: Path, model: str, seed: int) -> bool:
     }
     ranking = sorted(scores, key=lambda name: -scores[name])
     ratio = stages["validators"] / stages["trainers"]  # each site has one of each
+
     print(f"a validator costs {ratio:.2f} of a trainer; at most 0.5")
     print("mean scores:", ", ".join(f"{name} {scores[name]:.3f}" for name in ranking))
     print(f"the trainer with exchanged answers has rank {ranking.index(WRONG) + 1} of {len(ranking)}")
@@ -223,6 +248,7 @@ def main() -> int:
     parser.add_argument("--validators", action="store_true")
     parser.add_argument("--child", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
     options = parser.parse_args()
+
     if options.child:
         stages: dict[str, float] = defaultdict(float)
         if options.child[0] == "plain":
@@ -231,10 +257,13 @@ def main() -> int:
             run_flobc(options.child, stages)
         Path("stages.json").write_text(json.dumps(stages))
         return 0
+
     with tempfile.TemporaryDirectory() as folder:
         if options.validators:
-            return int(not judge_validators(Path(folder), options.model, options.seed))
-        return int(not compare(Path(folder), options.model, range(options.seed, options.seed + options.passes)))
+            is_met = judge_validators(Path(folder), options.model, options.seed)
+        else:
+            is_met = compare(Path(folder), options.model, range(options.seed, options.seed + options.passes))
+    return 0 if is_met else 1
 
 
 if __name__ == "__main__":

@@ -46,14 +46,16 @@ def build_settings(options: argparse.Namespace, **parameters: object) -> RunSett
 
 def compute_shapley(values: list[float], players: int) -> list[float]:
     """Return each player's Shapley value. ``values`` has each coalition's value at the index of its bit mask."""
-    return [
-        sum(
-            (values[mask | 1 << player] - values[mask]) / (players * math.comb(players - 1, mask.bit_count()))
-            for mask in range(1 << players)
-            if not mask >> player & 1
-        )
-        for player in range(players)
-    ]
+    shapley = []
+    for player in range(players):
+        bit = 1 << player
+        without_player = [mask for mask in range(1 << players) if not mask & bit]
+        weighted_gains = [
+            (values[mask | bit] - values[mask]) / (players * math.comb(players - 1, mask.bit_count()))
+            for mask in without_player
+        ]
+        shapley.append(sum(weighted_gains))
+    return shapley
 
 
 def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]]]:
@@ -61,18 +63,18 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
     reader = result.open_chain()
     engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
     replay = ModelReplay(reader)
+
     parent = np.array(result.prepared.initial_model)
     for block in result.blocks:
         updates = []
         for index in block.body.scored:
             item = block.body.decisions[index]
             chunks = engine.read(reader.payload(item.update))
-            updates.append(
-                decode_update(chunks, engine.layout, engine.steps.codec, reader.genesis.model.chunk_size).update
-                * np.float32(item.discount * item.clip / FACTOR_ONE**2)
-            )
+            update = decode_update(chunks, engine.layout, engine.steps.codec, reader.genesis.model.chunk_size).update
+            updates.append(update * np.float32(item.discount * item.clip / FACTOR_ONE**2))
         if updates:
             yield block, parent, updates
+
         replay.advance(block)
         parent = np.array(replay.vectors[block.header.model])
 
@@ -81,13 +83,16 @@ def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Co
     """Return each trainer's exact Shapley values, summed over all rounds, for each game."""
     task = result.prepared.task
     shards = list(build_shards(settings, task).validators)
-    pooled = Examples(*(np.concatenate([getattr(shard, name) for shard in shards]) for name in ("features", "labels")))
+    features = np.concatenate([shard.features for shard in shards])
+    pooled = Examples(features, np.concatenate([shard.labels for shard in shards]))
+
     totals: dict[str, Counter[bytes]] = {game: Counter() for game in GAMES}
     for block, parent, updates in list_rounds(result):
         indices = block.body.scored
         weights = np.array([max(block.body.decisions[index].weight, 1) for index in indices]) / WEIGHT_ONE
         members = (np.arange(1, 1 << len(indices))[:, None] >> np.arange(len(indices))) & 1  # (coalitions, players)
         partial = members * weights
+
         for game, factors in (("mean", partial / partial.sum(axis=1, keepdims=True)), ("partial", partial)):
             models = [parent, *(parent + factors.astype(np.float32) @ np.stack(updates))]
             losses = [evaluation.loss for evaluation in evaluate_many(task, models, pooled)]
@@ -101,9 +106,11 @@ def measure_correlations(settings: RunSettings) -> dict[str, float]:
     """Return Spearman's correlation of the statement with the exact values of each game, and the size of its errors."""
     result = run(settings)
     exact = measure_exact(result, result.prepared.settings)
+
     keys = [result.prepared.trainers[row["trainer"]].public_key for row in result.contribution]
     stated = [-row["rank"] for row in result.contribution]
     correlations = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}
+
     misses = [abs(row["contribution"] - exact["mean"][key]) for row, key in zip(result.contribution, keys, strict=True)]
     return correlations | {
         "spread of the exact values": statistics.pstdev(exact["mean"].values()),
@@ -115,10 +122,9 @@ def measure_correlations(settings: RunSettings) -> dict[str, float]:
 def print_free_riders(options: argparse.Namespace) -> None:
     """Print the rank of one free rider among ten trainers, for each seed."""
     for seed in options.seeds:
-        attack = [options.attack]
-        rows = run(
-            build_settings(options, trainers=10, partition="dirichlet:0.5", attack=attack, seed=seed)
-        ).contribution
+        settings = build_settings(options, trainers=10, partition="dirichlet:0.5", attack=[options.attack], seed=seed)
+        rows = run(settings).contribution
+
         rider = next(row for row in rows if row["attack"])
         median = statistics.median(row["contribution"] for row in rows if not row["attack"])
         print(
@@ -150,6 +156,7 @@ def main() -> None:
     parser.add_argument("--attack", default="free_rider@0.1", help="the free rider, as for flobc run")
     parser.add_argument("--data-dir", type=Path, help="the folder that contains Fashion-MNIST")
     options = parser.parse_args()
+
     print(describe_machine(), flush=True)
     if options.only != "shapley":
         print_free_riders(options)

@@ -53,8 +53,10 @@ def measure(count: int, folder: Path, *, has_services: bool) -> dict[str, float]
     file = folder / f"scans_{count}.py"
     file.write_text(TASK.format(count=count))
     options = ["--task", str(file), "--trainers", "1", "--validators", "1", "--rounds", "2"]
+
     run = execute(f"flobc run {' '.join(options)} --workers 1 --dir run", folder)
     peaks = {"flobc run": run.peak_mib}
+
     if has_services:
         with whole_system(folder / "chain", options, ledgers=1) as system:
             system.wait_for_height(2)
@@ -66,12 +68,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--services", action="store_true", help="also measure the services of flobc up")
     options = parser.parse_args()
+
     os.environ["OMP_NUM_THREADS"] = "1"
     resource.setrlimit(resource.RLIMIT_DATA, (LIMIT_GIB << 30, LIMIT_GIB << 30))
     peaks = []
     for count in COUNTS:
         with tempfile.TemporaryDirectory() as folder:
             peaks.append(measure(count, Path(folder), has_services=options.services))
+
     small, large = peaks
     print(f"| process | {COUNTS[0] * IMAGE_MIB} MiB of data | {COUNTS[1] * IMAGE_MIB} MiB | ratio |\n|---|---|---|---|")
     for name, peak in small.items():

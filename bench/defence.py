@@ -46,6 +46,7 @@ def search(part: str, trials: int, seeds: int) -> None:
         found = flobc.search_attacks(
             chain, out=out, attackers=attackers, lying_validators=liars, trials=trials, seeds=seeds, seed=SEARCH_SEED
         )
+
     worst = max(row["lost"] for row in found.trials)
     print(f"{found.lost:.1f} points lost with {seeds} other seeds, and {worst:.1f} in the worst trial")
     print(found.attack, found.validator_attack)
@@ -65,18 +66,22 @@ def count_notices() -> None:
     """Print how many honest and spoiled fine-tunings get the notice. The search's known attacks take turns."""
     simulator = Simulator(json.dumps(FINE_TUNING), None)
     attacks = itertools.cycle(Adaptive.search_starts)
+
     honest = 0
     spoiled = []
     for seed in NOTICE_SEEDS:
         plain = flobc.run(**FINE_TUNING["run"], **FINE_TUNING["data"], seed=seed, workers=1)
         honest += any(row["kind"] == "slowed" for row in plain.notices)
+
         baseline = compute_accuracy(simulator.simulate(Run("absent@0.34", "", seed, has_curve=False)))
         for options in itertools.islice(attacks, ATTACKS_PER_SEED):
             attack = "adaptive:" + ",".join(f"{name}={value}".lower() for name, value in options.items())
             outcome = simulator.simulate(Run(f"{attack}@0.34", "", seed, has_curve=False))
-            if (lost := baseline - compute_accuracy(outcome)) >= SPOILED_POINTS:
+            lost = baseline - compute_accuracy(outcome)
+            if lost >= SPOILED_POINTS:
                 spoiled.append(list_named(outcome))
                 print(f"seed {seed}, {attack}: {lost:.0f} points lost, named {sorted(spoiled[-1])}", flush=True)
+
     print(f"The notice names exactly the attackers in {spoiled.count({4, 5})} of {len(spoiled)} spoiled runs.")
     print(f"It appears in {honest} of {len(NOTICE_SEEDS)} honest runs.")
 
@@ -88,6 +93,7 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=100, help="attacks that a search tries")
     parser.add_argument("--seeds", type=int, default=3, help="other seeds with which it repeats the worst")
     options = parser.parse_args()
+
     if options.part == "notices":
         count_notices()
     else:

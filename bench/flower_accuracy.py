@@ -68,12 +68,13 @@ class LocalGrid(Grid):
         """Let the clients answer."""
         names = []
         for message in messages:
-            name = str(len(self.replies))
             (record,) = message.content.array_records.values()
             arrays = [array.numpy() for array in record.values()]
             self.first = self.first or arrays
             if message.metadata.message_type == "evaluate":
                 self.last = arrays
+
+            name = str(len(self.replies))
             self.replies[name] = self.client_app(message, self.contexts[message.metadata.dst_node_id])
             names.append(name)
         return names
@@ -93,14 +94,14 @@ def train_with_flower(folder: Path, clients: int, overrides: str, seed: int) -> 
     config = get_fused_config_from_dir(folder, parse_config_args([overrides]))
     client_app, server_app = (load_app(components[name], ValueError, folder) for name in ("clientapp", "serverapp"))
     grid = LocalGrid(client_app, clients, config)
-    first = derive_seed(seed, "model")  # the chain builds its first model with this seed
-    with redirect_stdout(sys.stderr), own_randomness(first):
+
+    model_seed = derive_seed(seed, "model")  # the chain builds its first model with this seed
+    with redirect_stdout(sys.stderr), own_randomness(model_seed):
         server_app(grid, Context(1, 1, {}, RecordDict(), dict(config)))
     return grid.first, grid.last
 
 
-def main() -> None:
-    """Print the accuracy of both sides for each seed, their means, and the mean difference."""
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("app", type=Path)
     parser.add_argument("--seeds", type=int, default=8)
@@ -108,20 +109,28 @@ def main() -> None:
     parser.add_argument("--validators", type=int, default=1)
     parser.add_argument("--run-config", default="")
     parser.add_argument("--norm-factor", type=float, help="the chain's limit for the norm of updates; 0: no limit")
-    given = parser.parse_args()
+    return parser.parse_args()
+
+
+def main() -> None:
+    """Print the accuracy of both sides for each seed, their means, and the mean difference."""
+    given = parse_options()
     task: Any = get_task(f"flower:{given.app} {given.run_config}".strip())
     names = [tensor.name for tensor in task.model_info().tensors]
     test = task.load_partitions(DataSource(), given.clients).test
+
     rounds = get_fused_config_from_dir(given.app, parse_config_args([given.run_config]))["num-server-rounds"]
     options: dict[str, Any] = {"trainers": given.clients, "validators": given.validators}
     if given.norm_factor is not None:
         options["norm_factor"] = given.norm_factor
+
     accuracies: dict[str, list[float]] = {"first": [], "flower": [], "chain": []}
     for seed in range(given.seeds):
         models = train_with_flower(given.app, given.clients, given.run_config, seed)
         first, last = (task.pack(dict(zip(names, arrays, strict=True))) for arrays in models)
         accuracies["first"].append(task.evaluate(first, test).accuracy)
         accuracies["flower"].append(task.evaluate(last, test).accuracy)
+
         with tempfile.TemporaryDirectory() as folder:
             result = flobc.run(
                 task=task, seed=seed, rounds=rounds, directory=f"{folder}/run", task_noise="seeded", **options
@@ -130,9 +139,11 @@ def main() -> None:
         if not np.array_equal(result.prepared.initial_model, first):
             raise SystemExit(f"Seed {seed}: the two sides started from different models, so they cannot be compared.")
         accuracies["chain"].append(result.test_accuracy)
+
         shown = "  ".join(f"{name} {values[-1]:.4f}" for name, values in accuracies.items())
         rejected = sum(row["rejected"] for row in result.history)
         print(f"seed {seed}  {shown}  rejected {rejected}  verified", flush=True)
+
     differences = [chain - flower for chain, flower in zip(accuracies["chain"], accuracies["flower"], strict=True)]
     for name, values in {**accuracies, "chain - flower": differences}.items():
         print(f"{name}: {estimate_mean(values)}")

@@ -37,6 +37,7 @@ def measure_coverage(kind, truths, studies, generator, rows=1):
     """Return the share of intervals that cover the truth, by metric and by the sites that it pools."""
     hits = defaultdict(list)
     choices = [(site,) for site in range(len(SITES))] + [tuple(range(count)) for count in range(2, len(SITES) + 1)]
+
     for _ in range(studies):
         measured = [round_performance(draw_performance(kind, *site, generator, rows)) for site in SITES]
         for chosen in choices:
@@ -57,11 +58,8 @@ def list_metrics(studies, generator):
         for rows in (1, 3):
             coverage = measure_coverage(kind, truths, studies, generator, rows)
             for name in truths[0]:
-                yield [
-                    f"{kind}, {name}",
-                    str(rows),
-                    *(f"{100 * v:.1f}" for key, v in coverage.items() if key[0] == name),
-                ]
+                cells = [f"{100 * share:.1f}" for (metric, _), share in coverage.items() if metric == name]
+                yield [f"{kind}, {name}", str(rows), *cells]
 
 
 def cover_by_bootstrap(patients, resamples, generator):
@@ -97,6 +95,7 @@ def main():
     pooled = [f"{count} sites" for count in counts]
     own = ([str(each), *(repeat(cover_by_bootstrap, size, each) for size, _ in SITES)] for each in (20, 100))
     means = ([str(tau), *(repeat(cover_by_random_effects, count, tau) for count in counts)] for tau in (0, 0.2, 0.4))
+
     for titles, rows in (
         (["metric", "rows per patient", *single, *pooled], list_metrics(studies, generator)),
         (["own metric: resamples", *single], own),

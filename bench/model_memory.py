@@ -41,9 +41,11 @@ def main() -> None:
     parser.add_argument("--task", help="measure only this task, such as bench.update_size:whole")
     parser.add_argument("--workers", type=int, default=0, help="as in flobc run")
     options = parser.parse_args()
+
     if options.task:
         print(json.dumps({"task_gb": measure_peak_bytes(options.task, options.trainers, options.workers) / 1e9}))
         return
+
     cases = CASES if options.parameters is None else {"chosen": (options.parameters, options.trainers)}
     results: dict[str, float] = {}
     for name, (parameters, trainers) in cases.items():
@@ -52,6 +54,7 @@ def main() -> None:
         results |= {f"{name}_gb": peak_bytes / 1e9, f"{name}_copies": copies}
         if not options.json:
             print(f"{parameters:,} parameters, {trainers} trainers: {peak_bytes / 1e9:.2f} GB, {copies:.1f} copies")
+
     if options.json:
         print(json.dumps(results))
 

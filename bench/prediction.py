@@ -39,13 +39,17 @@ def main() -> None:
     parser.add_argument("directory", type=Path)
     parser.add_argument("--calibrate", nargs="+", required=True, metavar="RATIO")
     options = parser.parse_args()
+
     plan = load_load_plan(options.directory / SOURCE)
     measurements = load_measurements(options.directory)
     steps = {each.step.name: each.step for each in measurements}
-    if unknown := set(options.calibrate) - set(steps):
+    unknown = set(options.calibrate) - set(steps)
+    if unknown:
         parser.error(f"{min(unknown)} was not measured; choose among {', '.join(steps)}.")
+
     known = [each for each in measurements if each.step.name in options.calibrate]
     scenario = build_scenario(fit_costs(known, plan.max_machine_share))
+
     rows = []
     for name, step in steps.items():
         real_s = statistics.fmean(seconds for each in measurements if each.step == step for seconds in each.round_s)

@@ -58,6 +58,7 @@ def write_task(folder: Path, public: Rows, rows: Rows) -> str:
         described = folder / "public.csv"
         write_table(described, [COLUMNS, *public])
         measure([*FLOBC, "data", "describe", described, "--label=section", "--text=text", "--out", schema, "--json"])
+
     table = folder / f"packages-{len(rows)}.csv"
     write_table(table, [COLUMNS, *rows])
     return str(TaskUri(str(table), label="section", schema=str(schema), model=TEXT_MODEL))
@@ -96,24 +97,30 @@ def main() -> None:
     parser.add_argument("--options", default="", help="further options for the chain's flobc run")
     options = parser.parse_args()
     parts = options.only or ("chain", "opacus", "memory")
+
     packages = list_packages() if shutil.which("apt-cache") else []
     public = packages[:PUBLIC_ROWS]
     rows = packages[PUBLIC_ROWS:]
     if len(rows) < options.rows:
         raise SystemExit(f"apt-cache lists {len(rows)} usable packages; run apt-get update, or give fewer --rows.")
+
     print(format_machine(get_machine()))
     with tempfile.TemporaryDirectory() as folder:
         task = write_task(Path(folder), public, rows[: options.rows])
         if "chain" in parts:
             show(f"{TRAINERS} trainers", run_chain(task, TRAINERS, options.passes, options.options.split()))
+
         if "opacus" in parts:
             program = [ensure_environment(), "-m", "bench.peers.opacus_fine_tuning", task, "--epsilon", EPSILON]
             results = measure([*program, f"--epochs={options.passes}", f"--rate={options.opacus_rate}"])
             show(f"Opacus, {results['train']} training and {results['test']} test examples", results)
-        for size in SHARDS if "memory" in parts else ():
-            # Both tables repeat the same texts, because the longest text decides how much memory a batch needs.
-            repeated = list(itertools.islice(itertools.cycle(rows[: SHARDS[0]]), round(size / TRAINING_SHARE)))
-            show(f"one round with {size} examples", run_chain(write_task(Path(folder), public, repeated), 1, 1))
+
+        if "memory" in parts:
+            for size in SHARDS:
+                # Both tables repeat the same texts, because the longest text decides how much memory a batch needs.
+                repeated = list(itertools.islice(itertools.cycle(rows[: SHARDS[0]]), round(size / TRAINING_SHARE)))
+                sized_task = write_task(Path(folder), public, repeated)
+                show(f"one round with {size} examples", run_chain(sized_task, trainers=1, rounds=1))
 
 
 if __name__ == "__main__":

@@ -38,16 +38,19 @@ CHAINS = {
 
 
 def list_tables() -> Iterator[tuple[str, np.ndarray, np.ndarray]]:
-    """Yield each table's name, inputs and labels. **Shapes**: (N, columns), (N,)."""
+    """Yield each table's name, its inputs, (N, columns), and its labels, (N,)."""
     rng = np.random.default_rng(0)
     effects = 0.7 * rng.standard_normal((16, 3))
     kinds = rng.choice(3, (8_400, 16), p=(0.5, 0.3, 0.2))
     risk = effects[np.arange(16), kinds].sum(1) + rng.logistic(size=len(kinds))
     yield "customers", np.array(["a", "b", "c"])[kinds], np.where(risk > np.quantile(risk, 0.73), "yes", "no")
+
     for name in ("breast_cancer", "digits", "wine"):
         loaded = getattr(datasets, f"load_{name}")()
         yield name, loaded.data, np.char.add("class ", loaded.target.astype(str))
-    yield "diabetes", *datasets.load_diabetes(return_X_y=True)
+
+    diabetes = datasets.load_diabetes()
+    yield "diabetes", diabetes.data, diabetes.target
 
 
 def write_task(folder: Path, name: str, inputs: np.ndarray, labels: np.ndarray) -> str:
@@ -57,13 +60,14 @@ def write_task(folder: Path, name: str, inputs: np.ndarray, labels: np.ndarray) 
     public = round(PUBLIC_SHARE * len(rows))
     write_table(folder / "public.csv", [titles, *rows[:public]])
     write_table(folder / f"{name}.csv", [titles, *rows[public:]])
+
     schema = folder / f"{name}.json"
     schema.write_text(json.dumps(load_own(folder / "public.csv", DataOptions("y")).encoding), encoding="utf-8")
     return str(TaskUri(str(folder / f"{name}.csv"), label="y", schema=str(schema)))
 
 
 def score(outputs: np.ndarray, labels: np.ndarray) -> dict[str, float]:
-    """Return the metrics that suit the labels. **Shapes**: (N, classes or 1), (N,)."""
+    """Return the metrics that suit the labels, (N,). ``outputs`` is (N, classes), or (N, 1) for a number."""
     if outputs.shape[1] == 1:
         return {"R2": r2_score(labels, outputs[:, 0])}
     ranking = {"AUC": roc_auc_score(labels, outputs[:, 1] - outputs[:, 0])} if outputs.shape[1] == 2 else {}
@@ -82,6 +86,7 @@ def train_with_opacus(task: str, seeds: Sequence[int], epsilon: float, folder: P
     files = [folder / f"seed-{seed}.npz" for seed in seeds]
     for file, each in zip(files, splits, strict=True):
         np.savez(file, features=each.train.features, labels=each.train.labels, test=each.test.features)
+
     outputs = measure([ensure_environment(), "-m", "bench.peers.opacus_tables", str(epsilon), *files])["outputs"]
     return [score(np.array(own), each.test.labels) for own, each in zip(outputs, splits, strict=True)]
 
@@ -98,6 +103,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=5, help="the number of seeds")
     options = parser.parse_args()
     seeds = range(options.seeds)
+
     print(format_machine(get_machine()))
     with tempfile.TemporaryDirectory() as folder:
         for name, inputs, labels in list_tables():

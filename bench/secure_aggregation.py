@@ -53,6 +53,7 @@ def main() -> None:
     parser.add_argument("--parameters", type=int, default=rounds.PARAMETERS)
     parser.add_argument("--trainers", type=int, default=rounds.TRAINERS)
     options = parser.parse_args()
+
     keep_freed_memory()  # as the command line does
     sides = {
         "FLoBC, secure aggregation": partial(time_flobc, options, secure_aggregation=True),
@@ -61,6 +62,7 @@ def main() -> None:
         "Flower SecAgg+, 4 neighbours": partial(time_flower, options, 5),
     }
     passes = [[measure() for measure in sides.values()] for _ in range(options.passes)]
+
     medians_s = [statistics.median(column) for column in zip(*passes, strict=True)]
     for name, round_s in zip(sides, medians_s, strict=True):
         print(f"{name:32} {round_s:7.3f} s a round; secure aggregation takes {medians_s[0] / round_s:.2f} of it")

@@ -39,6 +39,7 @@ def start_study(folder: Path) -> Iterator[str]:
         kafka = start_kafka(folder / "kafka")
         stack.callback(kafka.stop)
         yield "Kafka"
+
         sites = stack.enter_context(running_sites(folder))
         sites.is_warm = False
         port = find_free_ports(2 * len(PATIENTS))
@@ -50,8 +51,10 @@ def start_study(folder: Path) -> Iterator[str]:
         for name in PATIENTS:
             sites.start(name, f"flobc site run {name} --federation bench.json --id {identifier}")
         yield "sites"
+
         sites.run("flobc study propose risk --dataset rows --label died --purpose Time --dir north", answer="yes")
         yield "proposal"
+
         sites.wait_for("north", "risk", lambda view: view.progress and view.progress.height)
         yield "checks and nodes"
 
@@ -76,8 +79,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--repeats", type=int, default=3)
     options = parser.parse_args()
+
     print(describe_machine(), flush=True)
     subprocess.run([sys.executable, "-m", "flobc.ops.compile_kernels"], check=True)
+
     totals_s = []
     for _ in range(options.repeats):
         stages_s = measure_stages()

@@ -64,9 +64,11 @@ def compare(sites: str, seed: int, options: str) -> tuple[float, ...]:
     """Return the C-indexes of one line of the table."""
     with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
         reference = run_r(PREPARE.format(seed=seed, order=ORDERS[sites]))
+
         training = load_own(Path("sites"), DataOptions("status", time="days")).training
         assert training is not None
         write_table(training, Path("training.csv"))
+
         run_flobc(f"run --data sites --label status --time days --seed {seed} --dir run --workers 1 --quiet {options}")
         run_flobc("model export run --out model")
         run_flobc("model predict model gbsg.csv --out predicted.csv")
@@ -79,6 +81,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=5)
     parser.add_argument("--options", default="", help='for flobc run, such as --options="--preset exact"')
     arguments = parser.parse_args()
+
     print("sites   seed", *(f"{title:>11}" for title in ("coxph, all", "coxph, 60 %", "FLoBC", "evaluate")))
     for sites in ORDERS:
         for seed in range(arguments.seeds):

@@ -62,15 +62,18 @@ def read_accepted(root: Path) -> dict[int, int]:
 
 
 def wait_for_blocks(root: Path, count: int) -> int:
-    """Wait for this many new blocks, and return the height. **Raises** SystemExit if the chain stalls."""
-    first = height = max(read_accepted(root), default=0)
-    heard_s = time.monotonic()
+    """Wait for this many new blocks, and return the height. Exit if the chain stalls."""
+    first = max(read_accepted(root), default=0)
+    height = first
+    last_block_s = time.monotonic()
+
     while height < first + count:
         time.sleep(POLL_S)
-        if (newest := max(read_accepted(root), default=0)) > height:
+        newest = max(read_accepted(root), default=0)
+        if newest > height:
             height = newest
-            heard_s = time.monotonic()
-        elif time.monotonic() > heard_s + SILENCE_S:
+            last_block_s = time.monotonic()
+        elif time.monotonic() > last_block_s + SILENCE_S:
             raise SystemExit(f"The system made no block for {SILENCE_S:.0f} s after block {height}.")
     return height
 
@@ -83,7 +86,7 @@ def count_received(root: Path, pid: int | None) -> int:
 
 
 def measure_system(name: str, options: Sequence[str], rounds: int, python: str) -> dict[str, float]:
-    """Return the figures of a new system by their titles."""
+    """Return the measurements of a new system by their titles."""
     system, warm_up = SYSTEMS[name]
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         root = Path(folder) / "chain"
@@ -92,7 +95,7 @@ def measure_system(name: str, options: Sequence[str], rounds: int, python: str) 
                 raise SystemExit("Kafka runs in Docker, where its CPU time is not counted; stop the Docker engine.")
             trainer = [pid for process, pid in processes.items() if process.startswith("trainer")][-1]
 
-            def look(blocks: int) -> tuple[int, dict[str, Usage], dict[str, int]]:
+            def measure_after(blocks: int) -> tuple[int, dict[str, Usage], dict[str, int]]:
                 height = wait_for_blocks(root, blocks)
                 sizes = {
                     "log": sum(path.stat().st_size for path in root.glob("kafka/data/*.log-0/*.log")),
@@ -100,13 +103,16 @@ def measure_system(name: str, options: Sequence[str], rounds: int, python: str) 
                 }
                 return height, measure_usage(processes), sizes
 
-            first, before, old = look(warm_up)
-            last, after, new = look(rounds)
+            first, before, bytes_before = measure_after(warm_up)
+            last, after, bytes_after = measure_after(rounds)
             updates = sum(count for height, count in read_accepted(root).items() if first < height <= last)
+
     cpu_ms = {role: 1000 * (after[role].cpu_s - before[role].cpu_s) / updates for role in before}
     cpu_ms["all"] = sum(cpu_ms.values())
     cpu_ms["all but trainers"] = cpu_ms["all"] - cpu_ms["trainer"]
-    traffic = {f"kB per round: {way}": (new[way] - old[way]) / 1000 / (last - first) for way in new}
+    traffic = {
+        f"kB per round: {way}": (bytes_after[way] - bytes_before[way]) / 1000 / (last - first) for way in bytes_after
+    }
     return {f"CPU ms per update: {role}": value for role, value in cpu_ms.items()} | traffic
 
 
@@ -119,9 +125,13 @@ def main() -> None:
     parser.add_argument("--options", default="", help="more options of flobc up")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    pythons = {"this": sys.executable} | ({"other": options.against} if options.against else {})
+
+    pythons = {"this": sys.executable}
+    if options.against:
+        pythons["other"] = options.against
     measure = partial(measure_system, options.system, options.options.split(), options.rounds)
     passes = [{side: measure(python) for side, python in pythons.items()} for _ in range(options.passes)]
+
     medians = {
         title: {side: statistics.median(each[side][title] for each in passes) for side in pythons}
         for title in passes[0]["this"]

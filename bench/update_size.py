@@ -55,9 +55,11 @@ def count_kafka_bytes(name: str, update_bytes: int) -> int:
         running_system(Path(folder) / "chain", ["--task", name, *SYSTEM.split()]) as root,
     ):
         follow(root, 1, 1, lambda _: counts.append(count_bytes(root)["into", "Kafka"]))
-    if counts[1] - counts[0] < update_bytes:
+
+    received_bytes = counts[1] - counts[0]
+    if received_bytes < update_bytes:
         raise SystemExit("The second round had begun before its bytes were counted; run this program again.")
-    return counts[1] - counts[0]
+    return received_bytes
 
 
 def main() -> None:
@@ -67,9 +69,11 @@ def main() -> None:
     options = parser.parse_args()
     if options.kafka and shutil.which("ss") is None:
         raise SystemExit("--kafka needs the program ss; install the package iproute2.")
+
     sizes = {"task": count_update_bytes(task), "whole": count_update_bytes(whole)}
     if options.kafka:
         sizes = {name: count_kafka_bytes(f"bench.update_size:{name}", size) for name, size in sizes.items()}
+
     results = {"lora_bytes": sizes["task"], "whole_bytes": sizes["whole"]}
     if options.json:
         print(json.dumps(results))

@@ -55,6 +55,7 @@ def build_definitions(templates: Path) -> dict[str, Schema]:
     """Return the definitions by name. ``templates`` is the folder that contains the settings that the chart sets."""
     text = "".join(path.read_text(encoding="utf-8") for path in sorted(templates.rglob("*.*")))
     taken = set(re.findall(r"\bFLOBC_[A-Z_]+", text)) - SHARED
+
     definitions = {
         "admission": {"enum": list(PARAMETERS["admission"].kind.choices)},
         "kafkaSecurity": {"enum": list(get_args(KafkaAccess.model_fields["kafka_security"].annotation))},
@@ -74,6 +75,7 @@ def build_names() -> dict[str, Any]:
         name: {rule: list(PARAMETERS[name].list_arguments(rule)) for rule in PARAMETERS[name].kind.choices}
         for name in ("trust", "sync")
     }
+
     omniscient = [name for name, kind in ATTACKS.items() if issubclass(kind, OmniscientAttack)]
     attacks = {
         name: list(dict.fromkeys([*inspect.signature(kind).parameters, "claim"]))
@@ -108,6 +110,7 @@ def build_task() -> Schema:
         build_rule(r"^([^:]{0,2}|[^:]*([^:y]|[^:p]y|[^:.]py))$", {"enum": names}),  # no colon, and no ending .py
         build_rule("^synthetic:", {"pattern": f"^synthetic:(({options})=[0-9]+(,|$))+$"}),
     ]
+
     for name in names:
         if name != "synthetic":
             models = f"^{name}:[^=]*$" if name in DATA_SETS else f"^{name}:"

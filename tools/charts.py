@@ -44,28 +44,38 @@ class Value:
 
 
 def read_values(text: str) -> list[Value]:
-    """Return every key in order. **Raises** ValueError for a key without a comment."""
+    """Return every key of values.yaml, in order.
+
+    Raises:
+        ValueError: If a key has no comment.
+    """
     defaults: dict[str, Any] = yaml.safe_load(text)
     values: list[Value] = []
     comment: list[str] = []
     open_keys: list[str] = []
-    skipped: int | None = None
+    leaf_indent: int | None = None  # deeper keys are part of the last value, and are not listed
+
     for line in text.splitlines():
-        key = KEY.match(line)
         if line.lstrip().startswith("#"):
             comment.append(line.lstrip().removeprefix("#").strip())
-        elif key is None:
+            continue
+        key = KEY.match(line)
+        if key is None:
             comment = []
-        elif skipped is None or len(key[1]) <= skipped:
-            depth = len(key[1]) // 2
-            open_keys[depth:] = [key[2]]
-            default = find(defaults, open_keys)
-            is_group = isinstance(default, dict) and bool(default) and not is_leaf(key[2])
-            skipped = None if is_group else len(key[1])
-            if not comment:
-                raise ValueError(f"values.yaml has no comment above {'.'.join(open_keys)}; write one.")
-            values.append(Value(tuple(open_keys), " ".join(comment), None if is_group else json.dumps(default)))
-            comment = []
+            continue
+        indent = len(key[1])
+        if leaf_indent is not None and indent > leaf_indent:
+            continue
+
+        open_keys[indent // 2 :] = [key[2]]
+        if not comment:
+            raise ValueError(f"values.yaml has no comment above {'.'.join(open_keys)}; write one.")
+
+        default = find(defaults, open_keys)
+        is_group = isinstance(default, dict) and bool(default) and not is_leaf(key[2])
+        values.append(Value(tuple(open_keys), " ".join(comment), None if is_group else json.dumps(default)))
+        leaf_indent = None if is_group else indent
+        comment = []
     return values
 
 
@@ -87,7 +97,8 @@ def describe_schema(schema: dict[str, Any], values: list[Value]) -> dict[str, An
     A key is required unless its default is null. Helm removes a key that a user sets to null, and ``--reuse-values``
     omits the keys of a newer chart; templates would take either for an empty value.
 
-    **Raises** ValueError for a key that the schema lacks.
+    Raises:
+        ValueError: If the schema lacks a key.
     """
     schema["required"] = []
     for value in values:
@@ -95,16 +106,14 @@ def describe_schema(schema: dict[str, Any], values: list[Value]) -> dict[str, An
         group = find(schema, [part for key in parents for part in ("properties", key)])
         if name not in group.get("properties", {}):
             raise ValueError(f"values.schema.json has no type for {'.'.join(value.path)}; add it.")
-        written = {
-            key: part for key, part in group["properties"][name].items() if key not in ("description", "default")
-        }
+
+        properties = group["properties"]
+        written = {key: part for key, part in properties[name].items() if key not in ("description", "default")}
         if value.default is None:
-            group["properties"][name] = {"description": value.description} | written | {"required": []}
+            properties[name] = {"description": value.description, **written, "required": []}
         else:
-            group["properties"][name] = {
-                "description": value.description,
-                "default": json.loads(value.default),
-            } | written
+            properties[name] = {"description": value.description, "default": json.loads(value.default), **written}
+
         if value.default != "null":
             group["required"].append(name)
     return schema
@@ -139,13 +148,12 @@ Item = dict[str, Any]
 def render(chart: helm_python.Chart, values: Item, name: str, namespace: str) -> list[Item]:
     """Return all objects, ordered by the names of their templates."""
     files = chart.render(values, name=name, namespace=namespace)
-    return [
-        item
-        for path in sorted(files)
-        if path.endswith(".yaml")
-        for item in yaml.load_all(files[path], LOADER)
-        if item is not None
-    ]
+
+    items = []
+    for path in sorted(files):
+        if path.endswith(".yaml"):
+            items += [item for item in yaml.load_all(files[path], LOADER) if item is not None]
+    return items
 
 
 def dump(items: list[Item]) -> str:
@@ -157,6 +165,7 @@ def build() -> dict[Path, str]:
     """Return every file's text."""
     with helm_python.Chart.load(str(CHART)) as chart:
         items = [item for item in render(chart, {}, NAMESPACE, NAMESPACE) if not is_test(item)]
+
     # Kustomize reads no file outside its folder.
     namespace = yaml.safe_load((RENDERED.parent / "namespace.yaml").read_text(encoding="utf-8"))
     return {
@@ -173,12 +182,15 @@ def is_test(item: Item) -> bool:
 def describe(chart: Path = CHART) -> dict[Path, str]:
     """Return the new text of a chart's schema and README."""
     values = read_values((chart / "values.yaml").read_text(encoding="utf-8"))
+
     readme = chart / README.name
     before, rest = readme.read_text(encoding="utf-8").split(BEGIN)
+
     schema = describe_schema(json.loads((chart / SCHEMA.name).read_text(encoding="utf-8")), values)
     if chart == CHART:
         written = {name: part for name, part in schema["definitions"].items() if not name.startswith(GENERATED)}
         schema["definitions"] = written | build_definitions(CHART / "templates")
+
     return {
         readme: f"{before}{BEGIN}\n{build_table(values)}\n{END}{rest.split(END)[1]}",
         chart / SCHEMA.name: json.dumps(schema, indent=2) + "\n",
@@ -194,11 +206,15 @@ def copy_helpers() -> dict[Path, str]:
 
 def main(arguments: list[str]) -> int:
     """Write the files. With ``--check``, compare them and return 1 if they differ."""
-    there = list(RENDERED.glob("*.yaml"))
+    present = list(RENDERED.glob("*.yaml"))
+
     # First, because the charts themselves contain these files.
     names = {CHART / "files" / "names.yaml": HEADING + yaml.safe_dump(build_names(), default_flow_style=None)}
-    described = write_or_check(describe() | describe(SITE_CHART) | copy_helpers() | names, arguments, "make charts")
-    return described or write_or_check(build(), arguments, "make charts", there)
+    status = write_or_check(describe() | describe(SITE_CHART) | copy_helpers() | names, arguments, "make charts")
+    if status:
+        return status
+
+    return write_or_check(build(), arguments, "make charts", present)
 
 
 if __name__ == "__main__":

@@ -67,8 +67,10 @@ def check_files(wheel: Path) -> None:
             expected.add(Path(*path.parts[2:]))
         elif top in ("examples", "spec") or (top == "docs" and _is_shipped(path)):
             expected.add(PACKAGE_DATA / path)
+
     with zipfile.ZipFile(wheel) as archive:
         actual = {Path(name) for name in archive.namelist() if ".dist-info/" not in name}
+
     for fault, paths in (("lacks", expected - actual), ("must not contain", actual - expected)):
         if paths:
             names = ", ".join(sorted(map(str, paths)))
@@ -105,11 +107,13 @@ def check_commands(venv: Path, versions: Path, folder: Path) -> None:
     run(shlex.join(["python", "-c", VERIFY_ALL, *chains]), f"verifying {len(chains)} stored chains")
     for line in WITHOUT_EXTRAS:
         run(line)
+
     command = [str(venv / "bin" / "flobc"), "verify", "localhost:7100"]
     refused = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
     advice = refused.stderr.partition("; run: ")[2]
     if refused.returncode != 2 or not advice:
         raise StepError(f"flobc verify does not say how to install the extra services: {refused.stderr}")
+
     run(advice, "following the advice to install the extra services")
     for line in WITH_SERVICES:
         run(line)
@@ -120,6 +124,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Build the wheel, and use it in an empty folder.")
     parser.add_argument("--out", type=Path, help="folder for the wheel and the source distribution, if they pass")
     out = parser.parse_args().out
+
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name).resolve()
         try:
@@ -131,6 +136,7 @@ def main() -> None:
             check_commands(folder / "lowest", lowest, folder / "empty")
         except StepError as error:
             raise SystemExit(f"The wheel fails its check:\n{error}") from None
+
         if out:
             shutil.copytree(wheel.parent, out, ignore=shutil.ignore_patterns(".*"), dirs_exist_ok=True)
     print("The wheel works without the repository")

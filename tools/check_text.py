@@ -42,7 +42,8 @@ def list_files() -> list[Path]:
     """Return every file that git tracks, or would track."""
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"]
     listed = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
-    return [path for name in sorted(set(listed.split("\0"))) if name and (path := ROOT / name).is_file()]
+    paths = [ROOT / name for name in sorted(set(listed.split("\0"))) if name]
+    return [path for path in paths if path.is_file()]
 
 
 def find_words(text: str) -> Iterator[tuple[int, str]]:

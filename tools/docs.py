@@ -58,10 +58,24 @@ _BAR = "\\|"
 
 def describe(item: Parameter) -> str:
     """Return what a parameter is, and when it is read."""
-    limits = [f"read {' and '.join(map(describe_condition, item.declared.read_if))}"] if item.declared.read_if else []
-    limits += [f"not for a {purpose}" for purpose in item.declared.refused]
-    limits += ["no option of `flobc run`"] if item.declared.is_rare else []
-    return item.declared.description + (f" *({'; '.join(limits)})*" if limits else "")
+    declared = item.declared
+
+    limits = []
+    if declared.read_if:
+        limits.append(f"read {' and '.join(map(describe_condition, declared.read_if))}")
+    limits += [f"not for a {purpose}" for purpose in declared.refused]
+    if declared.is_rare:
+        limits.append("no option of `flobc run`")
+
+    return f"{declared.description} *({'; '.join(limits)})*" if limits else declared.description
+
+
+def describe_usage(item: Parameter) -> str:
+    """Return how a parameter is written on the command line, as Markdown code."""
+    if item.is_switch:
+        return ", ".join(f"`{flag}`" for flag in item.flags)
+    separator = "=" if item.owner else " "
+    return f"`{item.flag}{separator}{item.kind.metavar}`"
 
 
 def describe_condition(condition: Condition) -> str:
@@ -73,21 +87,17 @@ def describe_condition(condition: Condition) -> str:
 
 def build_page(parameters: Iterable[Parameter], presets: Mapping[str, Given]) -> str:
     """Return docs/reference/parameters.md: a table for each group of parameters, with a column for each preset."""
-    lines = [HEAD]
     groups: dict[str, list[Parameter]] = {}
     for item in parameters:
         groups.setdefault(item.group, []).append(item)
+
+    lines = [HEAD]
     for group, items in groups.items():
         lines.append(f"## {group[0].upper()}{group[1:]}\n")
         lines.append(f"| option | what it is | {' | '.join(presets)} |\n|---|---|{'---|' * len(presets)}")
         for item in items:
             values = " | ".join(item.show(preset[item.name]) for preset in presets.values())
-            usage = (
-                "`, `".join(item.flags)
-                if item.is_switch
-                else f"{item.flag}{'=' if item.owner else ' '}{item.kind.metavar}"
-            )
-            cells = (f"`{usage}`", describe(item))
+            cells = (describe_usage(item), describe(item))
             lines.append(f"| {' | '.join(cell.replace('|', _BAR) for cell in cells)} | {values} |")
         lines.append("")
     return "\n".join(lines)
@@ -105,6 +115,7 @@ def draw_phases() -> str:
     for kind, transition in TRANSITIONS.items():
         for move in transition.moves:
             arrows.setdefault(move, []).append(kind.__name__)
+
     lines = ["stateDiagram-v2", f"    [*] --> {Phase.OPEN.value}"]
     for (before, after), kinds in arrows.items():
         block = " certifies the block" if _CERTIFIES in kinds else ""

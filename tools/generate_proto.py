@@ -23,14 +23,20 @@ HEADING = '"""Generated from proto/ by `make proto`; not to be edited."""\n'
 
 
 def generate() -> dict[str, str]:
-    """Return the generated files' texts by name. **Raises** CalledProcessError if protoc fails."""
+    """Return the generated files' texts by name.
+
+    Raises:
+        CalledProcessError: If protoc fails.
+    """
     with tempfile.TemporaryDirectory() as folder:
         protos = [str(path.relative_to(SOURCES)) for path in sorted(SOURCES.rglob("*.proto"))]
         outputs = [f"--pyi_out={folder}", f"--descriptor_set_out={folder}/descriptors"]
         command = [sys.executable, "-m", "grpc_tools.protoc", "-I", ".", *outputs, *protos]
         subprocess.run(command, cwd=SOURCES, check=True)
+
         types = {path.name: path.read_text(encoding="utf-8") for path in Path(folder).rglob("*_pb2.pyi")}
         descriptors = FileDescriptorSet.FromString((Path(folder) / "descriptors").read_bytes())
+
     # protoc derives imports from the path of the .proto file, but the generated files are in another package
     relative = {name: text.replace("from flobc.v1 import ", "from . import ") for name, text in types.items()}
     modules = {f"{get_module(file.name)}.py": write_module(file) for file in descriptors.file}
@@ -45,12 +51,12 @@ def get_module(proto: str) -> str:
 def write_module(file: FileDescriptorProto) -> str:
     """Return the text of the module that defines the message classes of a .proto file."""
     lines = [HEADING, "from google.protobuf import descriptor_pool, message_factory"]
-    lines += [
-        f"from . import {get_module(name)}  # the descriptors below refer to its messages" for name in file.dependency
-    ]
-    lines += [
-        f"\nDESCRIPTOR = descriptor_pool.Default().AddSerializedFile({file.SerializeToString(deterministic=True)!r})"
-    ]
+    for name in file.dependency:
+        lines.append(f"from . import {get_module(name)}  # the descriptors below refer to its messages")
+
+    serialized = file.SerializeToString(deterministic=True)
+    lines.append(f"\nDESCRIPTOR = descriptor_pool.Default().AddSerializedFile({serialized!r})")
+
     for message in file.message_type:
         expression = f'DESCRIPTOR.message_types_by_name["{message.name}"]'
         lines.append(f"{message.name} = message_factory.GetMessageClass({expression})")

@@ -63,13 +63,22 @@ def _describe_class(cls: type[Any]) -> tuple[str, ...]:
 
 
 def _describe_type(hint: Any) -> str:
+    for name, simple in _SIMPLE.items():
+        if simple == hint:
+            return name
+
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
-    if name := next((name for name, simple in _SIMPLE.items() if simple == hint), None):
-        return name
     if origin is Literal:
         return f"choice {'|'.join(arguments)}"
     if origin is None:
         return str(hint.__name__)
-    kind = "optional" if type(None) in arguments else "tuple" if origin is tuple else "dict"
-    return " ".join((kind, *(_describe_type(each) for each in arguments if each not in (type(None), ...))))
+
+    if type(None) in arguments:
+        kind = "optional"
+    elif origin is tuple:
+        kind = "tuple"
+    else:
+        kind = "dict"
+    inner = [_describe_type(argument) for argument in arguments if argument not in (type(None), ...)]
+    return " ".join([kind, *inner])

@@ -21,13 +21,15 @@ EMPTY = '  registry: ""\n'
 def describe(tag: str, registry: str) -> str:
     """Return the names of a release as lines ``NAME=VALUE``. Registries accept only lower-case names.
 
-    **Raises** ValueError if a file contains another version than the tag.
+    Raises:
+        ValueError: If a file contains another version than the tag.
     """
     version = tag.removeprefix("v")
     for name, pattern in VERSIONS.items():
         match = re.search(pattern, (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE)
-        if match is None or match[1] != version:
-            raise ValueError(f"The tag is {tag}, but {name} has version {match and match[1]}; correct one of them.")
+        found = None if match is None else match[1]
+        if found != version:
+            raise ValueError(f"The tag is {tag}, but {name} has version {found}; correct one of them.")
     return f"version={version}\nregistry={registry.lower()}"
 
 

@@ -13,8 +13,17 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGETS = (
-    *("check", "demo", "test", "test-slow", "test-base", "test-flower"),
-    *("test-lowest", "test-newest", "soak", "zoo", "e2e-cluster"),
+    "check",
+    "demo",
+    "test",
+    "test-slow",
+    "test-base",
+    "test-flower",
+    "test-lowest",
+    "test-newest",
+    "soak",
+    "zoo",
+    "e2e-cluster",
 )
 
 
@@ -32,7 +41,7 @@ class Part:
 
     @property
     def command(self) -> list[str]:
-        """The command that runs the part. A test that is skipped for want of a program fails it."""
+        """The command that runs the part. A test that is skipped because a program is missing fails it."""
         files = [] if self.file is None else [f"FILES={self.file}"]
         return ["make", self.target, "SKIPS=.ci/allowed-skips.toml", *files]
 
@@ -52,6 +61,7 @@ def compute_files_digest(root: Path) -> str:
     """Return a digest of all files that git does not ignore, committed or not."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     names = subprocess.run(command, cwd=root, capture_output=True, text=True, check=True).stdout.split("\0")
+
     digest = hashlib.sha256()
     for name in sorted(set(names)):
         if (root / name).is_file():
@@ -67,11 +77,13 @@ def run_part(root: Path, part: Part, folder: Path) -> bool:
     if passed.exists():
         print("passed before")
         return True
+
     start_s = time.monotonic()
     with log.open("wb") as output:
         if subprocess.run(part.command, cwd=root, stdout=output, stderr=output, check=False).returncode:
             print(f"FAILED, see {log}")
             return False
+
     passed.touch()
     print(f"passed in {(time.monotonic() - start_s) / 60:.1f} minutes")
     return True
@@ -79,13 +91,17 @@ def run_part(root: Path, part: Part, folder: Path) -> bool:
 
 def check_release(root: Path, targets: Sequence[str]) -> int:
     """Run the parts of these targets, even after a failure, and return the exit code."""
-    if unknown := [target for target in targets if target not in TARGETS]:
+    unknown = [target for target in targets if target not in TARGETS]
+    if unknown:
         print(f"There is no part {unknown[0]}; choose among: {' '.join(TARGETS)}", file=sys.stderr)
         return 2
+
     folder = root / "build" / "release-check" / compute_files_digest(root)[:12]
     folder.mkdir(parents=True, exist_ok=True)
     results = [run_part(root, part, folder) for target in targets for part in list_parts(root, target)]
-    if left_out := [target for target in TARGETS if target not in targets]:
+
+    left_out = [target for target in TARGETS if target not in targets]
+    if left_out:
         print(f"left out: {' '.join(left_out)}")
     print(f"parts: {results.count(True)} passed, {results.count(False)} failed")
     return 0 if all(results) else 1

@@ -51,7 +51,10 @@ class BrokenLinkError(Exception):
 def resolve_link(page: str, target: str) -> str:
     """Return the path of the file that ``target`` on ``page`` means, relative to the repository.
 
-    A link to a folder means the folder's README.md. **Raises** BrokenLinkError.
+    A link to a folder means the folder's README.md.
+
+    Raises:
+        BrokenLinkError: If there is no such file in the repository.
     """
     parts: list[str] = []
     for part in (PurePosixPath(page).parent / target).parts:
@@ -61,6 +64,7 @@ def resolve_link(page: str, target: str) -> str:
             parts.pop()
         else:
             raise BrokenLinkError(f"{page} links to {target}, which is outside the repository.")
+
     path = "/".join(parts)
     if (ROOT / path).is_dir():
         path = f"{path}/README.md"
@@ -75,7 +79,11 @@ def find_links(text: str) -> list[str]:
 
 
 def copy_pages(source: Path) -> None:
-    """Copy README.md, and every file that it links to directly or through other pages. **Raises** BrokenLinkError."""
+    """Copy README.md, and every file that it links to directly or through other pages.
+
+    Raises:
+        BrokenLinkError: If a link leads nowhere.
+    """
     waiting = ["README.md", CONTENTS]
     copied = set[str]()
     while waiting:
@@ -83,10 +91,12 @@ def copy_pages(source: Path) -> None:
         if path in copied:
             continue
         copied.add(path)
+
         (source / path).parent.mkdir(parents=True, exist_ok=True)
         if not path.endswith(".md"):
             shutil.copyfile(ROOT / path, source / path)
             continue
+
         text = (ROOT / path).read_text()
         for target in find_links(text):
             resolved = resolve_link(path, target)
@@ -103,7 +113,8 @@ def read_navigation() -> list[dict[str, Any]]:
         if match["part"]:
             parts.append({match["part"]: []})
         else:
-            next(iter(parts[-1].values())).append({match["title"]: resolve_link(CONTENTS, match["target"])})
+            (pages,) = parts[-1].values()
+            pages.append({match["title"]: resolve_link(CONTENTS, match["target"])})
     return parts
 
 
@@ -111,6 +122,7 @@ def configure() -> dict[str, Any]:
     """Return the configuration of the site generator, which builds the folder ``pages`` into the folder ``site``."""
     to_dark = {"icon": "lucide/moon", "name": "Switch to dark mode"}
     to_light = {"icon": "lucide/sun", "name": "Switch to light mode"}
+
     return {
         "site_name": "FLoBC",
         "site_description": "Federated learning that anyone can verify",
@@ -133,14 +145,18 @@ def configure() -> dict[str, Any]:
 
 
 def build() -> int:
-    """Build the site in :data:`OUT` and return the generator's exit code. **Raises** BrokenLinkError."""
+    """Build the site in :data:`OUT` and return the generator's exit code.
+
+    Raises:
+        BrokenLinkError: If a link leads nowhere.
+    """
     with tempfile.TemporaryDirectory() as folder:
         copy_pages(Path(folder) / "pages")
         (Path(folder) / "pages" / STYLE_FILE).write_text(STYLE)
         (Path(folder) / "mkdocs.yml").write_text(yaml.safe_dump(configure(), sort_keys=False))
-        code = subprocess.run(
-            [sys.executable, "-m", "zensical", "build", "--strict"], cwd=folder, check=False
-        ).returncode
+
+        command = [sys.executable, "-m", "zensical", "build", "--strict"]
+        code = subprocess.run(command, cwd=folder, check=False).returncode
         if code == 0:
             shutil.rmtree(OUT, ignore_errors=True)
             shutil.copytree(Path(folder) / "site", OUT)
@@ -154,8 +170,12 @@ def main() -> int:
     except BrokenLinkError as error:
         print(error, file=sys.stderr)
         return 1
-    print("The site was not built; the reason is above." if code else f"Open {OUT / 'index.html'}", file=sys.stderr)
-    return int(code != 0)
+
+    if code:
+        print("The site was not built; the reason is above.", file=sys.stderr)
+        return 1
+    print(f"Open {OUT / 'index.html'}", file=sys.stderr)
+    return 0
 
 
 if __name__ == "__main__":

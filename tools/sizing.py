@@ -76,7 +76,7 @@ class Deployment:
     @property
     def residual_bytes(self) -> int:
         """The size of a trainer's or the chain's residual: that of a model, if the codec has error feedback."""
-        return self.codec.error_feedback * self.model_bytes
+        return self.model_bytes if self.codec.error_feedback else 0
 
     @property
     def state_bytes(self) -> int:
@@ -311,11 +311,13 @@ def build_table(chains: Sequence[Deployment]) -> list[str]:
         ("codec", [chain.codec.name for chain in chains]),
         ("rounds per hour", [str(chain.rounds_per_hour) for chain in chains]),
     ]
+
     for role, (disk, memory, traffic) in ROLES.items():
         rows.append((f"**{role}**: disk", [show_bytes(disk(chain)) for chain in chains]))
         rows.append(("memory", [show_bytes(memory(chain)) for chain in chains]))
         speeds = [traffic(chain) * chain.rounds_per_hour / 3600 * 8 / 1e6 for chain in chains]
         rows.append(("network", [f"{speed:.1f} Mbit/s" for speed in speeds]))
+
     lines = [f"| {name} | {' | '.join(cells)} |" for name, cells in rows]
     return [lines[0], "|---" * (len(chains) + 1) + "|", *lines[1:]]
 
@@ -368,10 +370,13 @@ def build_large_models() -> str:
     """Return the sections on large models."""
     rows = []
     for name, frozen, trained in LARGE_MODELS:
-        chain = Deployment(trained, 4, 4, 1)
+        chain = Deployment(trained, trainers=4, validators=4, rounds_per_hour=1)
         sizes = [each(chain) for each in (compute_trainer_memory, compute_validator_memory, compute_ledger_memory)]
-        cells = " | ".join(map(show_bytes, [*sizes, 2 * frozen + 16 * trained]))
-        rows.append(f"| {name} | {trained:,}{': **refused**' * (4 * trained > MAX_MODEL_BYTES)} | {cells} |")
+        gpu_bytes = 2 * frozen + 16 * trained
+        cells = " | ".join(map(show_bytes, [*sizes, gpu_bytes]))
+        refusal = ": **refused**" if chain.model_bytes > MAX_MODEL_BYTES else ""
+        rows.append(f"| {name} | {trained:,}{refusal} | {cells} |")
+
     return LARGE.format(limit=MAX_MODEL_BYTES // 4, limit_gib=MAX_MODEL_BYTES // GIB, rows="\n".join(rows))
 
 
@@ -388,7 +393,7 @@ archive and the remaining blocks were verified as one chain.
 
 def build_page() -> str:
     """Return docs/operate/sizing.md."""
-    ten = Deployment(1, 7, 3, 1)
+    ten = Deployment(parameters=1, trainers=7, validators=3, rounds_per_hour=1)
     redis_bytes = compute_block_bytes(ten) + compute_state_bytes(ten) + ENTRY_BYTES
     text = ASSUMPTIONS.format(
         sparse_from=COMPRESS_FROM,
@@ -396,8 +401,10 @@ def build_page() -> str:
         redis_kb=redis_bytes / 1000,
         log_kb=compute_log_bytes(ten) / 1000,
     )
+
     parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes, compute_proof_bytes)
     formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]
     description = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]
+
     end = build_large_models() + PROOF
     return HEAD + "\n".join(build_table(EXAMPLES)) + "\n" + text + "\n".join(description) + "\n" + end

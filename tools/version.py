@@ -24,7 +24,11 @@ _GENERATORS = ("tools.docs", "tools.charts")
 
 
 def build_record(text: str, version: str) -> str:
-    """Return the text of ``RECORD`` with this source as the release ``version``. **Raises** ValueError."""
+    """Return the text of ``RECORD`` with this source as the release ``version``.
+
+    Raises:
+        ValueError: If a later release exists, or one of the same major version has another protocol version.
+    """
     earlier = {name: release for name, release in RELEASES.items() if name != version}
     if any(_parse(name) > _parse(version) for name in earlier):
         raise ValueError(f"The release {list(earlier)[-1]} is later than {version}; choose a higher version.")
@@ -38,16 +42,23 @@ def build_record(text: str, version: str) -> str:
 
 
 def list_changes(version: str) -> Iterator[tuple[Path, str]]:
-    """Yield each file that names the version, with its new text. **Raises** ValueError."""
+    """Yield each file that names the version, with its new text.
+
+    Raises:
+        ValueError: If the version is invalid or does not fit the releases, or the changelog has no section for it.
+    """
     if not RELEASE.fullmatch(version):
         raise ValueError(f"{version!r} is not a version; write for example: make version VERSION=1.2.0")
     yield ROOT / RECORD, build_record((ROOT / RECORD).read_text(), version)
+
     changelog = (ROOT / CHANGELOG).read_text()
     heading = f"## {version}\n"
     if (_UNRELEASED in changelog) == (heading in changelog):
         raise ValueError(f"{CHANGELOG} needs exactly one of the sections Unreleased and {version}.")
     yield ROOT / CHANGELOG, changelog.replace(_UNRELEASED, heading)
-    for path in (path for pattern in _NAMING for path in sorted(ROOT.glob(pattern))):
+
+    paths = [path for pattern in _NAMING for path in sorted(ROOT.glob(pattern))]
+    for path in paths:
         text = re.sub(rf"{_BEFORE_VERSION}{re.escape(__version__)}\b", rf"\g<1>{version}", path.read_text())
         if path.name == "Chart.yaml":
             text = re.sub(r"(?m)^version: .*", f"version: {version}", text)
@@ -74,6 +85,7 @@ def main(version: str) -> int:
     except ValueError as error:
         print(error, file=sys.stderr)
         return 1
+
     for path, text in changes.items():
         path.write_text(text)
     for module in _GENERATORS:  # in new processes, which import the new version
@@ -81,6 +93,7 @@ def main(version: str) -> int:
             _git("checkout", "--", ".")
             print(f"{module} has failed, so the version is still {__version__}.", file=sys.stderr)
             return 1
+
     print(f"The version is {version}. Commit it, and run make release-check.")
     return 0
 

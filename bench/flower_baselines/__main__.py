@@ -32,23 +32,27 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, nargs="+", default=[0], help="both sides draw the same random numbers")
     parser.add_argument("--options", default="", help="further options for flobc run, such as '--preset fedavg'")
     options = parser.parse_args()
+
     folders = [options.checkout.resolve() / "baselines" / name for name in options.only or NAMES]
     for folder in folders:
         if not folder.is_dir():
             raise SystemExit(f"There is no folder {folder}; give the folder of Flower's repository.")
+
     try:
         python = ensure_environment(ENVIRONMENT.with_name("baselines"), FOLDER / "requirements.txt")
     except PeerError as error:
         raise SystemExit(str(error)) from error
+
     # FLoBC's own dependencies come last on the search path, also in the processes that Flower starts.
     packages = sysconfig.get_path("purelib", vars={"base": str(python.parents[1])})
     Path(packages, "flobc.pth").write_text(f"{FOLDER.parents[1]}\n{sysconfig.get_path('purelib')}\n", encoding="utf-8")
+    environment = os.environ | {"PATH": f"{python.parent}{os.pathsep}{os.environ['PATH']}"}
+
     print(format_machine(get_machine()), flush=True)
     for folder in folders:
         for seed, side in itertools.product(options.seeds, options.side or ["flower", "chain"]):
             command = [python, "-m", "bench.flower_baselines.runs", folder, side, str(seed), *options.options.split()]
-            path = f"{python.parent}{os.pathsep}{os.environ['PATH']}"
-            if subprocess.run(command, env=os.environ | {"PATH": path}, check=False).returncode:
+            if subprocess.run(command, env=environment, check=False).returncode:
                 return 1
     return 0
 

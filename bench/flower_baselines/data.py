@@ -16,7 +16,7 @@ FEDBN_PARTS = 10
 
 
 def read_images(prefix: str, count: int) -> tuple[np.ndarray, np.ndarray]:
-    """Return the first images and labels of ``train`` or ``t10k``. **Shapes**: (N, 28, 28), (N,)."""
+    """Return the first images, (N, 28, 28), and labels, (N,), of ``train`` or ``t10k``."""
     images, labels = read_idx_bytes(require_image_set("fashion-mnist", None), prefix)
     return images[:count], labels[:count]
 
@@ -52,6 +52,7 @@ def write_for_fedbn(folder: Path, part: int, test: int) -> None:
     }
     train = read_images("train", len(styles) * FEDBN_PARTS * part)
     tested = read_images("t10k", len(styles) * test)
+
     for domain, (name, style) in enumerate(styles.items()):
         (folder / name / "partitions").mkdir(parents=True)
         files = {

@@ -90,9 +90,11 @@ def train_with_flower(app: Path, setup: Setup, environment: Mapping[str, str]) -
             install_with_data(app, environment)
         clients = ["--federation-config", f"num-supernodes={setup.clients}"]
         done = call(["flwr", "run", ".", "--stream", *clients, "--run-config", setup.config], app, environment)
+
     saved = [path for pattern in ("results*.pkl", "history.pkl") for path in app.parent.rglob(pattern)]
     if not saved or " 0 results" in done.stdout + done.stderr:
         raise SystemExit(f"Flower did not train {app.name}:\n{done.stdout[-3000:]}{done.stderr[-3000:]}")
+
     history = pickle.loads(saved[0].read_bytes())["history"]
     number, accuracy = (history.metrics_centralized or history.metrics_distributed)["accuracy"][-1]
     if isinstance(accuracy, dict):  # FedBN reports each domain, and all have the same number of test images
@@ -117,6 +119,7 @@ def train_on_chain(app: Path, setup: Setup, environment: Mapping[str, str], opti
     # The apps set global seeds, so that both sides draw the same numbers.
     command = [sys.executable, "-m", "flobc.cli.main", "run", "--task", task, "--task-noise=seeded", *members, *options]
     done = call([*command, "--dir", str(app.parent / "chain"), "--json"], app, environment)
+
     result = json.loads(done.stdout)
     backstops = done.stderr.count("  backstop: ")
     return (
@@ -130,6 +133,7 @@ def main(baseline: str, side: str, seed: str, *options: str) -> None:
         # Both sides get a copy, because the baselines write their results beside their code.
         app = Path(shutil.copytree(baseline, Path(folder, Path(baseline).name), ignore=shutil.ignore_patterns("*.pkl")))
         setup = SETUPS[app.name](app, int(seed))
+
         variables = {
             "FLWR_HOME": f"{folder}/flwr",
             "FLWR_DISABLE_RUNTIME_DEPENDENCY_INSTALLATION": "1",
@@ -146,6 +150,7 @@ def main(baseline: str, side: str, seed: str, *options: str) -> None:
                 result = train_with_flower(app, setup, environment)
             else:
                 result = train_on_chain(app, setup, environment, options)
+
     print(f"{app.name}, seed {seed}, {side}: {result}", flush=True)
 
 

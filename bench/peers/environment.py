@@ -23,21 +23,26 @@ def ensure_environment(environment: Path = ENVIRONMENT, requirements: Path = REQ
     """Return the Python interpreter of Flower's environment. Create the environment if needed.
 
     The file ``complete`` is written last. It contains the Python version and a digest of the requirements. If it is
-    missing or differs, the environment is created again. **Raises** PeerError if that fails.
+    missing or differs, the environment is created again.
+
+    Raises:
+        PeerError: If the environment cannot be created.
     """
     stamp = environment / "complete"
     wanted = compute_stamp(requirements)
     python = environment / "bin" / "python"
     if stamp.is_file() and stamp.read_text(encoding="utf-8") == wanted and python.exists():
         return python
+
     start_s = time.monotonic()
-    say(f"making the peer's environment in {environment} (once, about 400 MB)")
+    print_progress(f"making the peer's environment in {environment} (once, about 400 MB)")
     shutil.rmtree(environment, ignore_errors=True)
     for command in build_commands(environment, requirements):
-        say(" ".join(command))
+        print_progress(" ".join(command))
         run_step(command)
+
     stamp.write_text(wanted, encoding="utf-8")
-    say(f"the peer is ready after {time.monotonic() - start_s:.0f} s")
+    print_progress(f"the peer is ready after {time.monotonic() - start_s:.0f} s")
     return python
 
 
@@ -73,13 +78,14 @@ def run_step(command: list[str]) -> None:
         raise PeerError(
             f"Flower could not be installed: {command[0]} took over {INSTALL_TIMEOUT_S} s; try again later."
         ) from error
+
     if done.returncode != 0:
-        lines = (done.stderr or done.stdout).strip().splitlines() or ["it said nothing"]
+        lines = (done.stderr or done.stdout).strip().splitlines() or ["no output"]
         raise PeerError(
             f"Flower could not be installed: {Path(command[0]).name} exited with {done.returncode} "
             f"({lines[-1].strip()}); check the network and run the benchmark again."
         )
 
 
-def say(line: str) -> None:
+def print_progress(line: str) -> None:
     print(f"bench: {line}", file=sys.stderr, flush=True)

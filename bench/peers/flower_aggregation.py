@@ -94,6 +94,7 @@ def build_workload(clients: int, parameters: int) -> Workload:
 def time_calls(prepare: Callable[[], object], call: Callable[[object], object], repeats: int) -> list[float]:
     """Return the seconds of ``repeats`` calls after one warm-up call. ``prepare`` is not timed."""
     call(prepare())
+
     times_s = []
     for _ in range(repeats):
         prepared = prepare()
@@ -115,8 +116,10 @@ def measure(workload: Workload, keys: list[str], repeats: int) -> dict[str, list
                 lambda replies, strategy=strategy: _aggregate(strategy, replies),
                 repeats,
             )
+
     results = list(zip(workload.models, workload.num_examples, strict=True))
-    for key in (key for key in keys if key.endswith("_legacy_s")):
+    legacy_keys = [key for key in keys if key.endswith("_legacy_s")]
+    for key in legacy_keys:
         times_s[key] = time_calls(lambda: results, LEGACY[key.removesuffix("_legacy_s")], repeats)
     return times_s
 
@@ -136,6 +139,7 @@ def main() -> None:
     parser.add_argument("--parameters", type=int, default=arrays.PARAMETERS)
     parser.add_argument("--json", action="store_true", help="accepted for symmetry; the output is JSON")
     options = parser.parse_args()
+
     logging.getLogger("flwr").setLevel(logging.ERROR)
     TaskIdentity.task_id = TaskIdentity.run_id = TaskIdentity.node_id = 1  # messages need a sender
 

@@ -66,6 +66,7 @@ class Deployment:
         # Each client runs in a new process in each round. Without cached bytecode, each process would compile Flower
         # again.
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
+
         with self.log.open("ab") as log:
             started = subprocess.Popen(
                 [str(PROGRAMS / program), *arguments],
@@ -78,17 +79,19 @@ class Deployment:
         return started
 
     def start(self, clients: int) -> None:
-        """Start the SuperLink, then the SuperNodes. **Raises** SystemExit if the SuperLink does not answer."""
+        """Start the SuperLink, then the SuperNodes. Exit if the SuperLink does not answer."""
         host = "127.0.0.1"
         link, *ports = find_ports(1 + clients)
         address = f"{host}:{link}"
         connection = f'[superlink.bench]\naddress = "{address}"\ninsecure = true\n'
         (self.folder / "config.toml").write_text(connection, encoding="utf-8")
+
         arguments = ["--host", host, "--port", str(link), "--disable-runtime-dependency-installation"]
         superlink = self.start_program("flower-superlink", "--insecure", *arguments)
         self.wait_until(lambda: superlink.poll() is not None or is_open(host, link), START_TIMEOUT_S)
         if not is_open(host, link):
             raise SystemExit(f"Flower's SuperLink did not start: {self.get_last_line()}")
+
         for client, port in enumerate(ports):
             config = f"partition-id={client} num-partitions={clients}"
             arguments = ["--superlink", address, "--port", str(port), "--node-config", config]
@@ -119,7 +122,7 @@ class Deployment:
 
     def get_last_line(self) -> str:
         lines = self.log.read_text(encoding="utf-8", errors="replace").split("\n")
-        return next((line.strip() for line in reversed(lines) if line.strip()), "it said nothing")
+        return next((line.strip() for line in reversed(lines) if line.strip()), "no output")
 
     def stop(self) -> None:
         processes.stop_marked(self.mark)
@@ -161,9 +164,10 @@ def read_rounds(report: Path) -> list[Round]:
 
 
 def wait_for_round(deployment: Deployment, report: Path, number: int, timeout_s: float) -> list[Round]:
-    """Wait until round ``number`` has ended. **Raises** SystemExit at the time limit, or if a client was missing."""
+    """Wait until round ``number`` has ended. Exit at the time limit, or if a client was missing."""
     if not deployment.wait_until(lambda: len(read_rounds(report)) > number, timeout_s):
         raise SystemExit(f"Flower's round {number} did not end within {timeout_s:.0f} s: {deployment.get_last_line()}")
+
     rounds = read_rounds(report)
     for ended in rounds:
         if not ended.has_all_clients():
@@ -179,10 +183,12 @@ def measure_rounds(options: argparse.Namespace, deployment: Deployment, report: 
     """Time rounds without faults. The warm-up also waits until all nodes have connected."""
     deployment.submit_run(options, options.warm_up + options.rounds, report)
     wait_for_round(deployment, report, options.warm_up, options.timeout_s)
+
     before = deployment.measure_usage()
     last = options.warm_up + options.rounds
     rounds = wait_for_round(deployment, report, last, options.timeout_s * options.rounds)
     after = deployment.measure_usage()
+
     counted_s = compute_durations_s(rounds)[options.warm_up :]
     return {
         "round_s": statistics.median(counted_s),
@@ -208,6 +214,7 @@ def parse_options() -> argparse.Namespace:
 def main() -> None:
     options = parse_options()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("Stopped."))  # so that ``finally`` stops Flower
+
     with tempfile.TemporaryDirectory(prefix="flower-", ignore_cleanup_errors=True) as folder:
         deployment = Deployment(Path(folder))
         try:
@@ -215,6 +222,7 @@ def main() -> None:
             times = measure_rounds(options, deployment, Path(folder) / "rounds.jsonl")
         finally:
             deployment.stop()
+
     report = {
         **times,
         "rss_mib": deployment.peak_rss_bytes / MIB,

@@ -87,7 +87,8 @@ def simulate(
 ) -> list[NDArray]:
     """Run all phases, each from the initial model, and return the last model of each.
 
-    **Raises** SystemExit if the simulation ends too early.
+    Raises:
+        SystemExit: If the simulation ends too early.
     """
     faulthandler.dump_traceback_later(options.timeout_s, exit=True)
     logging.getLogger("flwr").setLevel(logging.ERROR)
@@ -107,6 +108,7 @@ def simulate(
             "init_args": {"log_to_driver": False, "logging_level": "ERROR"},
         },
     )
+
     models = [phase.model for phase in phases if phase.model is not None]
     if len(models) < len(phases):
         raise SystemExit(f"Flower's simulation ended before round {options.rounds}; its log above says why.")

@@ -71,6 +71,7 @@ def time_command(command: list[str], folder: str, accuracy: str) -> tuple[list[f
         "PYTHONPATH": str(ROOT),
         "FLWR_HOME": folder,
     }
+
     with processes.marking(changes) as environment:
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         start = time.monotonic()
@@ -84,11 +85,14 @@ def time_command(command: list[str], folder: str, accuracy: str) -> tuple[list[f
             check=False,
         )
         end = time.monotonic()
+
     accuracies = re.findall(accuracy, done.stdout + done.stderr)
     if done.returncode != 0 or not accuracies:
         raise SystemExit(f"{command[0]} ended with {done.returncode} and no accuracy: {done.stderr[-300:]}")
+
     between = map(float, done.stdout.partition("stages end at")[2].split())
-    return [later - earlier for earlier, later in itertools.pairwise([start, *between, end])], float(accuracies[-1])
+    stages_s = [later - earlier for earlier, later in itertools.pairwise([start, *between, end])]
+    return stages_s, float(accuracies[-1])
 
 
 def time_flobc(folder: str, rounds: int) -> Report:
@@ -114,6 +118,7 @@ def main() -> None:
     parser.add_argument("--repeats", type=int, default=1)
     parser.add_argument("--json", action="store_true", help="accepted for symmetry; the output is JSON")
     options = parser.parse_args()
+
     os.environ.setdefault(PACKAGES, "")
     reports = []
     for _ in range(options.repeats):

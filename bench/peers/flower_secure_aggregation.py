@@ -49,6 +49,7 @@ def main() -> None:
     for name in ("clients", "parameters", "rounds", "warm-up", "shares"):
         parser.add_argument(f"--{name}", type=int, required=True)
     options = parser.parse_args()
+
     logging.getLogger("flwr").setLevel(logging.ERROR)
     first = arrays.build_weights(options.parameters)
     step = np.mean([arrays.build_perturbation(client, first.size) for client in range(options.clients)], axis=0)
@@ -84,6 +85,7 @@ def main() -> None:
             "init_args": {"log_to_driver": False, "logging_level": "ERROR"},
         },
     )
+
     if np.abs(models[1] - models[0] - step).max() > 0.01 * np.abs(step).max():
         raise SystemExit("Flower's last round did not give the clients' mean; its log above says why.")
     rounds_s = [after - before for before, after in itertools.pairwise(stamps_s[options.warm_up :])]

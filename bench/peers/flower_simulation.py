@@ -46,10 +46,12 @@ def main() -> None:
     parser.add_argument("--warm-up", type=int, default=4, help="rounds at the start that do not count")
     parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES, help="default: both")
     options = parser.parse_args()
+
     phases = {name: flower_rounds.Phase(PHASES[name]) for name in options.phases}
     build_initial = functools.partial(arrays.build_weights, options.parameters)
     for model in flower_rounds.simulate(options, list(phases.values()), options.clients, build_initial, train):
         check_model(model, options.clients, options.rounds)
+
     report: dict[str, object] = {name: metadata.version(name) for name in ("flwr", "ray", "numpy")}
     report |= {"clients": options.clients, "parameters": options.parameters, "client_cpus": options.client_cpus}
     for name, phase in phases.items():

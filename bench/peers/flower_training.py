@@ -32,11 +32,13 @@ def main() -> None:
         "--pull-interval-s", type=float, help="seconds between two polls for replies; Flower's default is 0.1"
     )
     options = parser.parse_args()
+
     phase = flower_rounds.Phase(options.pull_interval_s)
     trainers = options.trainers
     build_initial = functools.partial(virtual_trainers.get_initial, trainers)
     train_client = functools.partial(train, trainers=trainers)
     (model,) = flower_rounds.simulate(options, [phase], trainers, build_initial, train_client)
+
     rounds_s = phase.get_rounds_s()
     counted_s = rounds_s[1:] or rounds_s  # Ray starts its workers in the first round
     report = {

@@ -41,6 +41,7 @@ def train(module: nn.Module, examples: Examples, options: argparse.Namespace) ->
     for layer in module.modules():
         if isinstance(layer, nn.Dropout):
             layer.p = 0.0  # as in FLoBC's private training
+
     engine = PrivacyEngine()
     private, optimizer, batches = engine.make_private_with_epsilon(
         module=module.train(),
@@ -51,6 +52,7 @@ def train(module: nn.Module, examples: Examples, options: argparse.Namespace) ->
         epochs=options.epochs,
         max_grad_norm=1.0,
     )
+
     for _ in range(options.epochs):
         with BatchMemoryManager(data_loader=batches, max_physical_batch_size=AT_ONCE, optimizer=optimizer) as parts:
             for tokens, mask, labels in parts:
@@ -75,10 +77,12 @@ def main() -> None:
     parser.add_argument("--epochs", type=int, required=True)
     parser.add_argument("--rate", type=float, required=True, help="the learning rate")
     options = parser.parse_args()
+
     uri = parse_data_name(options.task.partition(":")[2])
     task = DataTask(uri)
     splits = task.load(find_source(None, 0))
     module = build_module(task.get_encoding(), PretrainedModel(uri.model))
+
     epsilon = train(module, splits.train, options)
     sizes = {"train": len(splits.train), "test": len(splits.test)}
     print(json.dumps({"test_accuracy": measure_accuracy(module, splits.test), "epsilon": epsilon, **sizes}))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 import sys
 import warnings
 
@@ -37,7 +38,8 @@ def train(features: torch.Tensor, labels: torch.Tensor, epsilon: float) -> nn.Mo
     """Train with SGD, Poisson sampling, and a learning rate that falls to 0."""
     is_number = labels.is_floating_point()
     module = nn.Linear(features.shape[1], 1 if is_number else int(labels.max()) + 1)
-    loader = DataLoader(TensorDataset(features, labels), -(-len(labels) // BATCHES))
+    loader = DataLoader(TensorDataset(features, labels), batch_size=math.ceil(len(labels) / BATCHES))
+
     private, optimizer, batches = PrivacyEngine().make_private(
         module=module,
         optimizer=torch.optim.SGD(module.parameters(), RATE),
@@ -45,14 +47,16 @@ def train(features: torch.Tensor, labels: torch.Tensor, epsilon: float) -> nn.Mo
         noise_multiplier=choose_noise(epsilon, len(loader)),
         max_grad_norm=CLIP,
     )
+
     for epoch in range(EPOCHS):
         optimizer.param_groups[0]["lr"] = RATE * (1 - epoch / EPOCHS)
         for inputs, targets in batches:
             optimizer.zero_grad()
             outputs = private(inputs)
-            loss = (
-                functional.mse_loss(outputs[:, 0], targets) if is_number else functional.cross_entropy(outputs, targets)
-            )
+            if is_number:
+                loss = functional.mse_loss(outputs[:, 0], targets)
+            else:
+                loss = functional.cross_entropy(outputs, targets)
             loss.backward()
             optimizer.step()
     return module.eval()

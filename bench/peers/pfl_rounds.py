@@ -57,12 +57,14 @@ def main(name: str, path: str) -> None:
     torch.set_num_threads(1)
     torch.manual_seed(0)
     workload = WORKLOADS[name]
+
     data = {key: torch.from_numpy(array) for key, array in np.load(path).items()}
-    shards = list(
-        zip(data["train"].split(workload.examples), data["train_labels"].split(workload.examples), strict=True)
-    )
+    features = data["train"].split(workload.examples)
+    labels = data["train_labels"].split(workload.examples)
+    shards = list(zip(features, labels, strict=True))
     sampler = get_user_sampler("minimize_reuse", list(range(workload.clients)))
     clients = FederatedDataset(lambda client: Dataset(shards[client]), sampler)
+
     module = Classifier(workload.build_model())
     timer = RoundTimer(module, data["test"], data["test_labels"])
     FederatedAveraging().run(
@@ -79,6 +81,7 @@ def main(name: str, path: str) -> None:
         callbacks=[timer],
         send_metrics_to_platform=False,
     )
+
     print(json.dumps({"round_ms": compute_round_ms(timer.ends_s), "accuracy": timer.accuracy}))
 
 

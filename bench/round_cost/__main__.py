@@ -18,7 +18,7 @@ from typing import Any
 
 import numpy as np
 
-from bench.peers.environment import ensure_environment, say
+from bench.peers.environment import ensure_environment, print_progress
 from bench.support.perceptrons import WORKLOADS, Workload
 from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
 from flobc.text.formatting import build_table
@@ -35,6 +35,7 @@ def save_data(workload: Workload, images: Path, path: Path) -> None:
         "validation": ("t10k", slice(HELD_OUT)),
         "test": ("t10k", slice(HELD_OUT, 2 * HELD_OUT)),
     }
+
     arrays: dict[str, Any] = {}
     for part, (prefix, rows) in parts.items():
         pixels, labels = read_idx_bytes(images, prefix)
@@ -56,6 +57,7 @@ def measure(name: str, peer: Path, options: argparse.Namespace) -> dict[str, dic
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder, "data.npz")
         save_data(WORKLOADS[name], require_image_set("fashion-mnist", options.data_dir), data)
+
         for number in range(options.passes):
             directory = [Path(folder, f"run-{number}")] if options.on_disk else []
             ours = run_program(sys.executable, "-m", "bench.round_cost.rounds", name, data, *directory)
@@ -63,7 +65,8 @@ def measure(name: str, peer: Path, options: argparse.Namespace) -> dict[str, dic
             if name != WITHOUT_PEER:
                 passes.setdefault("pfl", []).append(run_program(peer, "-m", "bench.peers.pfl_rounds", name, data))
             times = ", ".join(f"{side} {reports[-1]['round_ms']:.0f} ms" for side, reports in passes.items())
-            say(f"{name}, pass {number + 1}: {times}")
+            print_progress(f"{name}, pass {number + 1}: {times}")
+
     return {
         side: {key: statistics.median(each[key] for each in reports) for key in reports[0]}
         for side, reports in passes.items()
@@ -78,6 +81,7 @@ def describe(results: dict[str, dict[str, dict[str, float]]]) -> list[str]:
         accuracies = " / ".join(f"{side['accuracy']:.3f}" for side in sides.values())
         rows.append([name, f"{times_ms[0]:.0f}", *compared, accuracies])
     lines = [*build_table(["workload", "FLoBC, CPU ms", "pfl, CPU ms", "ratio", "accuracies"], rows)]
+
     if {"tiny", WITHOUT_PEER} <= results.keys():
         growth = results[WITHOUT_PEER]["flobc"]["round_ms"] / results["tiny"]["flobc"]["round_ms"]
         lines.append(f"2,000 trainers cost {growth:.2f} times as much as 1,000.")
@@ -93,6 +97,7 @@ def main() -> None:
     parser.add_argument("--peer", type=Path, help="a Python interpreter that has pfl; by default, one is installed")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
+
     peer = options.peer or ensure_environment()
     results = {name: measure(name, peer, options) for name in options.workloads}
     print(json.dumps(results) if options.json else "\n".join(describe(results)))

@@ -27,8 +27,13 @@ class RoundTimer(Observer):
 def main(name: str, path: str, directory: str | None = None) -> None:
     workload = WORKLOADS[name]
     data = np.load(path)
-    splits = Splits(*(Examples(data[part], data[f"{part}_labels"]) for part in ("train", "validation", "test")))
+    splits = Splits(
+        Examples(data["train"], data["train_labels"]),
+        Examples(data["validation"], data["validation_labels"]),
+        Examples(data["test"], data["test_labels"]),
+    )
     settings = TrainSettings(learning_rate=LEARNING_RATE, batch_size=workload.batch_size)
+
     timer = RoundTimer()
     result = run(
         task=TorchTask(name, workload.build_model, lambda _: splits, settings),

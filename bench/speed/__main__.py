@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from bench.peers.environment import ROOT, PeerError, ensure_environment, say
+from bench.peers.environment import ROOT, PeerError, ensure_environment, print_progress
 from bench.speed.table import COMPARISONS, Comparison, Report, Row, build_row_of_passes, format_stages, merge_reports
 from bench.support.machine import format_machine, get_machine
 from bench.support.virtual_trainers import PACKAGES
@@ -49,7 +49,7 @@ class Outcome:
 
     reports: dict[str, list[Report]] = field(default_factory=dict)
     versions: dict[str, str] = field(default_factory=dict)
-    troubles: dict[str, str] = field(default_factory=dict)
+    errors: dict[str, str] = field(default_factory=dict)
 
 
 def is_peer(bench: str) -> bool:
@@ -62,6 +62,7 @@ def select_comparisons(only: Sequence[str] = ()) -> list[Comparison]:
         if not any(part.lower() in comparison.name.lower() for comparison in COMPARISONS):
             names = "; ".join(comparison.name for comparison in COMPARISONS)
             raise SystemExit(f"No comparison's name contains '{part}'. The comparisons are: {names}.")
+
     return [
         comparison
         for comparison in COMPARISONS
@@ -93,19 +94,21 @@ def run_benches(
     outcome = Outcome()
     wanted = list_benches(comparisons)
     peer_python = prepare_peer(wanted, outcome)
+
     for turn in range(1, passes + 1):
         for bench, keys in wanted.items():
-            if bench in outcome.troubles:
+            if bench in outcome.errors:
                 continue
-            say(f"pass {turn} of {passes}: {bench}")
+            print_progress(f"pass {turn} of {passes}: {bench}")
             python = peer_python if is_peer(bench) else Path(sys.executable)
-            arguments = ["--json", *(QUICK_ARGUMENTS.get(bench, []) if quick else [])]
-            arguments += choose_parts(bench, keys)
+            quick_arguments = QUICK_ARGUMENTS.get(bench, []) if quick else []
+            arguments = ["--json", *quick_arguments, *choose_parts(bench, keys)]
+
             try:
                 collect(outcome, bench, run_program(python, bench, arguments))
             except BenchError as error:
-                outcome.troubles[bench] = str(error)
-                say(str(error))
+                outcome.errors[bench] = str(error)
+                print_progress(str(error))
         on_pass(outcome)
     return outcome
 
@@ -115,7 +118,7 @@ def choose_parts(bench: str, keys: Sequence[str]) -> list[str]:
     if bench == "peers.flower_aggregation":
         return ["--keys", *keys]
     if bench == "speed.rounds":
-        return ["--stages", *(["--fedavg"] if "fedavg_round_s" in keys else [])]
+        return ["--stages", "--fedavg"] if "fedavg_round_s" in keys else ["--stages"]
     if bench == "peers.flower_simulation":
         return ["--phases", *(key.removesuffix("_s") for key in keys)]
     if bench == "speed.services":
@@ -129,8 +132,8 @@ def prepare_peer(wanted: dict[str, list[str]], outcome: Outcome) -> Path:
     try:
         return ensure_environment() if benches else Path(sys.executable)
     except PeerError as error:
-        say(str(error))
-        outcome.troubles.update(dict.fromkeys(benches, str(error)))
+        print_progress(str(error))
+        outcome.errors.update(dict.fromkeys(benches, str(error)))
         return Path(sys.executable)
 
 
@@ -147,9 +150,14 @@ def collect(outcome: Outcome, bench: str, printed: dict[str, object]) -> None:
 
 
 def run_program(python: Path, bench: str, arguments: Sequence[str]) -> dict[str, object]:
-    """Run one benchmark and return the JSON object that it printed. **Raises** BenchError."""
+    """Run one benchmark and return the JSON object that it printed.
+
+    Raises:
+        BenchError: If it fails, takes too long, or prints no such object.
+    """
     environment = {**os.environ, "PYTHONPATH": str(ROOT), PACKAGES: sysconfig.get_path("purelib")}
     environment.pop("PYTHONDONTWRITEBYTECODE", None)  # installed programs have their bytecode
+
     # A new session, so that a timeout can also kill the program's children.
     process = subprocess.Popen(
         [str(python), "-m", f"bench.{bench}", *arguments],
@@ -167,8 +175,9 @@ def run_program(python: Path, bench: str, arguments: Sequence[str]) -> dict[str,
         if process.poll() is None:
             os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
+
     if process.returncode != 0:
-        lines = errors.strip().splitlines() or ["it said nothing"]
+        lines = errors.strip().splitlines() or ["no output"]
         raise BenchError(f"{bench} is not measured: exit code {process.returncode} ({lines[-1]}).")
     return parse_report(bench, output)
 
@@ -194,14 +203,13 @@ def format_table(rows: Sequence[Row]) -> str:
         )
         for row in rows
     ]
-    widths = [max(len(line[column]) for line in lines) for column in range(len(lines[0]))]
-    return "\n".join(
-        "  ".join(
-            cell.ljust(width) if column == 0 else cell.rjust(width)
-            for column, (cell, width) in enumerate(zip(line, widths, strict=True))
-        )
-        for line in lines
-    )
+
+    name_width, *widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    aligned = []
+    for name, *cells in lines:
+        values = [cell.rjust(width) for cell, width in zip(cells, widths, strict=True)]
+        aligned.append("  ".join([name.ljust(name_width), *values]))
+    return "\n".join(aligned)
 
 
 def format_span(row: Row) -> str:
@@ -217,9 +225,10 @@ def format_value(value: float | None) -> str:
     return f"{value * 1000:.4g} ms" if value < 1 else f"{value:.4g} s"
 
 
-def choose_exit_code(troubles: dict[str, str], require_peer: bool) -> int:
-    ours_failed = any(not is_peer(bench) for bench in troubles)
-    return 1 if ours_failed or (require_peer and any(is_peer(bench) for bench in troubles)) else 0
+def choose_exit_code(errors: dict[str, str], require_peer: bool) -> int:
+    ours_failed = any(not is_peer(bench) for bench in errors)
+    peer_failed = any(is_peer(bench) for bench in errors)
+    return 1 if ours_failed or (require_peer and peer_failed) else 0
 
 
 def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -243,15 +252,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     def save(outcome: Outcome) -> None:
         if options.out:
-            write_results(
-                options.out,
-                machine,
-                outcome,
-                [build_row_of_passes(comparison, outcome.reports) for comparison in comparisons],
-            )
+            rows = [build_row_of_passes(comparison, outcome.reports) for comparison in comparisons]
+            write_results(options.out, machine, outcome, rows)
 
     passes = options.passes or (1 if options.quick else PASSES)
     outcome = run_benches(comparisons, passes, options.quick, save)
+
     print(format_table([build_row_of_passes(comparison, outcome.reports) for comparison in comparisons]))
     print(
         "The values are medians. all passes: the smallest and largest ratio, or our own value if there is no peer. "
@@ -259,13 +265,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     versions = ", ".join(f"{name} {version}" for name, version in sorted(outcome.versions.items()))
     print(f"{format_machine(machine)}; peer: {versions or 'not measured'}")
+
     for bench, reports in outcome.reports.items():
         print(format_stages(bench, merge_reports(reports)), end="")
-    for trouble in dict.fromkeys(outcome.troubles.values()):
-        print(trouble)
+    for error in dict.fromkeys(outcome.errors.values()):
+        print(error)
     if options.out:
         print(f"wrote {options.out}")
-    return choose_exit_code(outcome.troubles, options.require_peer)
+    return choose_exit_code(outcome.errors, options.require_peer)
 
 
 def write_results(path: Path, machine: dict[str, object], outcome: Outcome, rows: Sequence[Row]) -> None:
@@ -274,7 +281,7 @@ def write_results(path: Path, machine: dict[str, object], outcome: Outcome, rows
         "peer": outcome.versions,
         "rows": [asdict(row) for row in rows],
         "reports": outcome.reports,
-        "troubles": outcome.troubles,
+        "troubles": outcome.errors,
     }
     path.write_text(json.dumps(content, indent=2, sort_keys=True) + "\n", encoding="utf-8")
 

@@ -36,6 +36,7 @@ def time_in_turns(calls: Calls, repeats: int) -> Report:
             call()
             if turn:
                 times_s[key].append(time.perf_counter() - start)
+
     report: Report = {}
     for key, values in times_s.items():
         report[key] = statistics.median(values)
@@ -49,6 +50,7 @@ def build_calls() -> Calls:
     model = check_model(arrays.build_weights(), layout)
     updates = list(arrays.build_updates())
     examples = arrays.build_num_examples()
+
     apply = partial(
         apply_rule,
         layout=layout,

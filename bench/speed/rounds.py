@@ -94,7 +94,7 @@ def measure(
 def measure_stages(options: argparse.Namespace) -> Report:
     """Return the mean CPU seconds of a round and of its stages. This slows down all later runs of the process."""
     watch = Stopwatch(STAGES)
-    cpu_s = measure(options, watch.laps.clear)[1]
+    _, cpu_s = measure(options, on_warm=watch.laps.clear)
     stages = {name: seconds / options.rounds for name, seconds in watch.add_up().items()}
     return {"staged_cpu_s": cpu_s, **name_stages("staged_cpu_s", stages)}
 
@@ -109,15 +109,20 @@ def main() -> None:
     parser.add_argument("--fedavg", action="store_true", help="also measure plain FedAvg without encryption")
     parser.add_argument("--stages", action="store_true", help="add the stages to the JSON object")
     options = parser.parse_args()
+
     keep_freed_memory()  # as the command line does
     seconds, cpu = measure(options)
     report = {"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}
     if options.fedavg:
         seconds, _ = measure(options, preset="fedavg", encryption=False)
         report["fedavg_round_s"] = statistics.median(seconds)
+
     if options.json:
-        print(json.dumps(report | (measure_stages(options) if options.stages else {})))
+        if options.stages:
+            report |= measure_stages(options)
+        print(json.dumps(report))
         return
+
     print(", ".join(f"{key} {value:.3f}" for key, value in report.items()))
     print(format_stages("round", measure_stages(options)), end="")
 

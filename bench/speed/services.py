@@ -78,7 +78,11 @@ def build_options(coding: str, options: argparse.Namespace) -> list[str]:
     }
     if options.trainers_per_process > 1:
         flags["--trainers-per-process"] = options.trainers_per_process
-    return [str(item) for pair in flags.items() for item in pair] + (["--no-encryption"] if payloads else [])
+
+    arguments = [str(item) for pair in flags.items() for item in pair]
+    if payloads:
+        arguments.append("--no-encryption")
+    return arguments
 
 
 def follow(root: Path, first: int, count: int, on_block: Callable[[int], None] = lambda _: None) -> list[float]:
@@ -98,24 +102,26 @@ def follow(root: Path, first: int, count: int, on_block: Callable[[int], None] =
 
 def measure(root: Path, rounds: int) -> Rounds:
     """Measure ``rounds`` rounds of a running system, after a warm-up."""
-    follow(root, WARM_UP, 0)
+    follow(root, WARM_UP, count=0)
     before = measure_usage(list_processes(root))
     bytes_before = count_bytes(root)
+
     client = LedgerClient(load_plan(root).ledgers)
     head = client.get_head()
     client.close()
     assert head is not None
     first = head.height + 1  # the first block's round had already begun when CPU time and bytes were first read
     times = follow(root, first, rounds)
+
     after = measure_usage(list_processes(root))
     bytes_after = count_bytes(root)
     return Rounds(
-        [later - earlier for earlier, later in itertools.pairwise(times)],
-        {role: (after[role].cpu_s - before[role].cpu_s) / (rounds + 1) for role in before},
-        {role: usage.rss_bytes / 2**20 for role, usage in after.items()},
-        {path: size / (rounds + 1) for path, size in subtract_bytes(bytes_after, bytes_before).items()},
-        first,
-        first + rounds,
+        seconds=[later - earlier for earlier, later in itertools.pairwise(times)],
+        cpu_s={role: (after[role].cpu_s - before[role].cpu_s) / (rounds + 1) for role in before},
+        rss_mib={role: usage.rss_bytes / 2**20 for role, usage in after.items()},
+        sent_bytes={path: size / (rounds + 1) for path, size in subtract_bytes(bytes_after, bytes_before).items()},
+        first=first,
+        last=first + rounds,
     )
 
 
@@ -153,9 +159,8 @@ def print_tables(rounds: Rounds, stages: Stages) -> None:
 def run_coding(coding: str, options: argparse.Namespace) -> tuple[Rounds, Stages]:
     """Start a new system whose updates have this coding, measure it and stop it."""
     folder = Path(tempfile.mkdtemp(prefix="flobc-bench-"))
-    asked = build_options(coding, options)
     try:
-        with running_system(folder / "chain", asked) as root:
+        with running_system(folder / "chain", build_options(coding, options)) as root:
             rounds = measure(root, options.rounds)
             return rounds, read_stages(root, rounds.first + 1, rounds.last)
     finally:
@@ -181,6 +186,7 @@ def main() -> None:
     parser.add_argument("--trainers-per-process", type=int, default=1)
     parser.add_argument("--keep", action="store_true", help="leave the system's directory for a closer look")
     options = parser.parse_args()
+
     results: dict[str, float] = {}
     for coding in options.coding or CODINGS:
         with contextlib.redirect_stdout(sys.stderr):  # stdout is only for the result

@@ -39,12 +39,14 @@ def measure(trainers: int, rounds: int, workers: int) -> dict[str, float]:
         "training": {"batch_size": BATCH_SIZE, "epochs": EPOCHS},
         "data": {"partition": PARTITION},
     }
+
     start_s = time.monotonic()
     start_cpu_s = time.process_time()
     observer = Rounds()
     with reduced_garbage_collection(), tempfile.TemporaryDirectory() as folder:
         result = run(scenario=scenario, directory=Path(folder), observer=observer, workers=workers)
         result.verify(full=False)
+
     return {
         "simulation_s": time.monotonic() - start_s,
         "round_s": statistics.median(observer.seconds),
@@ -62,8 +64,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--workers", type=int, default=0)
     options = parser.parse_args()
+
     keep_freed_memory()  # as the command line does
     report = measure(options.trainers, options.rounds, options.workers)
+
     if options.json:
         print(json.dumps(report))
         return

@@ -54,6 +54,7 @@ def read_stages(root: Path, first: int, last: int) -> Stages:
         "a quorum has aggregated": lambda height: quorums("aggregated", height),
         "readys and seals through the log": lambda height: first_of_all("certified", height),
     }
+
     rows: dict[str, list[float]] = defaultdict(list)
     rounds = []
     for height in range(first, last + 1):
@@ -63,10 +64,12 @@ def read_stages(root: Path, first: int, last: int) -> Stages:
         except (ValueError, IndexError):
             continue  # skip this round, because a line about it is missing in a log
         rounds.append(points[-1] - start_s)
+
         # Stages overlap. So the time of a stage is counted only from the end of the stages before it.
         for name, point in zip(ends, points, strict=True):
             rows[name].append(max(0.0, point - start_s))
             start_s = max(start_s, point)
+
     if not rounds:
         return Stages({}, 0.0)
     medians = {name: statistics.median(values) for name, values in rows.items()}

@@ -47,6 +47,7 @@ def measure(task: str) -> Report:
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-c", PROGRAM, "run", "--task", task, "--rounds", "1", "--dir", folder, "--quiet"]
         output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
     times = [0, *map(float, output.splitlines()[-1].split())]
     stages = {name: end - start for name, (start, end) in zip(STAGES, itertools.pairwise(times), strict=True)}
     return {"start_cpu_s": times[-1], **name_stages("start_cpu_s", stages)}
@@ -58,7 +59,8 @@ def main() -> None:
     parser.add_argument("--task", default=TASK)
     parser.add_argument("--repeats", type=int, default=5)
     options = parser.parse_args()
-    measure(options.task)
+
+    measure(options.task)  # compiles and caches code
     report = merge_reports([measure(options.task) for _ in range(options.repeats)])
     print(json.dumps(report) if options.json else format_stages("start", report).strip())
 

@@ -24,7 +24,7 @@ class Stopwatch:
 
     def add_up(self) -> dict[str, float]:
         """Return the seconds of each stage."""
-        return {name: sum(lap_s for of, lap_s in self.laps if of == name) for name in self._names}
+        return {name: sum(lap_s for stage, lap_s in self.laps if stage == name) for name in self._names}
 
     def _wrap(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         def timed(*args: Any, **kwargs: Any) -> Any:

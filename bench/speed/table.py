@@ -103,11 +103,13 @@ def build_row_of_passes(comparison: Comparison, reports: dict[str, list[Report]]
     ]
     ratios = [each.ours if comparison.peer is None else each.ratio for each in single]
     known = [value for value in ratios if value is not None]
+    span = (min(known), max(known)) if known else None
+
     # The best key can differ between passes, and the median of any one key would then understate that side.
     ours = compute_median([each.ours for each in single])
     peer = compute_median([each.peer for each in single])
     ratio = ours / peer if ours is not None and peer else None
-    return Row(comparison, ours, peer, ratio, row.noisy, (min(known), max(known)) if known else None)
+    return Row(comparison, ours, peer, ratio, row.noisy, span)
 
 
 def compute_median(values: list[float | None]) -> float | None:
@@ -122,6 +124,7 @@ def read_value(source: Source, reports: dict[str, Report]) -> tuple[float | None
     known = [key for key in source.keys if key in report]
     if not known:
         return None, False
+
     key = min(known, key=lambda name: report[name])
     fastest = report.get(f"{key}_min")
     return report[key], fastest is not None and report[key] > NOISE_LIMIT * fastest

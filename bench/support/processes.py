@@ -50,6 +50,7 @@ def list_marked(mark: str) -> list[Process]:
     The mark of an ended child can no longer be read. Its CPU time is not yet part of its parent's, so it must be added.
     """
     entry = f"{MARK}={mark}".encode()
+
     marked = []
     ended = []
     for process in iterate_all():
@@ -59,6 +60,7 @@ def list_marked(mark: str) -> list[Process]:
         with contextlib.suppress(OSError):  # it has just ended, or belongs to another user
             if entry in Path(f"/proc/{process.pid}/environ").read_bytes().split(b"\0"):
                 marked.append(process)
+
     pids = {process.pid for process in marked}
     return marked + [process for process in ended if process.parent in pids]
 
@@ -71,7 +73,11 @@ def iterate_all() -> Iterator[Process]:
 
 
 def read_process(folder: Path) -> Process:
-    """Read one process from its folder in ``/proc``. **Raises** OSError if the process is gone."""
+    """Read one process from its folder in ``/proc``.
+
+    Raises:
+        OSError: If the process is gone.
+    """
     # the second field is the name in parentheses, which can contain spaces and parentheses
     fields = (folder / "stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
     return Process(
@@ -122,7 +128,11 @@ def marking(changes: Mapping[str, str]) -> Iterator[dict[str, str]]:
 
 
 def stop_marked(mark: str) -> None:
-    """Kill all processes with this mark, including new ones. **Raises** TimeoutError if one survives."""
+    """Kill all processes with this mark, including new ones.
+
+    Raises:
+        TimeoutError: If one survives.
+    """
     deadline_s = time.monotonic() + STOP_TIMEOUT_S
     while running := [process for process in list_marked(mark) if not process.ended]:
         if time.monotonic() > deadline_s:

@@ -53,10 +53,12 @@ class SmallAdapter:
         """Take steps of Adam, or of SGD if validators or attackers ask for it."""
         rng = np.random.default_rng(flobc.get_public_seed(seed))
         steps = settings.steps or (settings.epochs or 1) * math.ceil(len(examples) / settings.batch_size)
+
         vector = vector.copy()
         mean = np.zeros_like(vector)
         square = np.zeros_like(vector)
-        for step, rows in enumerate(np.resize(rng.permutation(len(examples)), (steps, settings.batch_size)), 1):
+        batches = np.resize(rng.permutation(len(examples)), (steps, settings.batch_size))
+        for step, rows in enumerate(batches, 1):
             change = _compute_gradient(vector, examples[rows])
             if settings.clip_norm:
                 change /= max(1.0, float(np.linalg.norm(change)) / settings.clip_norm)
@@ -65,6 +67,7 @@ class SmallAdapter:
                 square += 0.001 * (change**2 - square)
                 change = mean / (1 - 0.9**step) / (np.sqrt(square / (1 - 0.999**step)) + 1e-8)
             vector -= settings.learning_rate * change
+
         return flobc.TrainResult(vector, len(examples), self.evaluate(vector, examples[rows]).loss)
 
     def evaluate(self, vector: Vector, examples: Examples) -> flobc.Evaluation:

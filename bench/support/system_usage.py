@@ -33,8 +33,10 @@ def count_bytes(root: Path) -> dict[tuple[str, str], int]:
     """
     if shutil.which("ss") is None:
         return {}
+
     plan = load_plan(root)
     ports = {"Kafka": [plan.kafka], "Redis": [plan.redis], "ledger": plan.ledgers, "validators": plan.validators}
+
     sent_bytes: dict[tuple[str, str], int] = {}
     for server, addresses in ports.items():
         for address in addresses:

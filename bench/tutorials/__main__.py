@@ -28,13 +28,16 @@ def compare(name: str, folder: Path) -> list[str]:
     outcomes = follow(commands[: last + 1], folder)
     run = find_outcome(outcomes, "flobc run")
     export = find_outcome(outcomes, EXPORT)
-    execute("python -m bench.tutorials.same_work", run.folder)
     print(run.output, export.output, sep="\n", file=sys.stderr)
-    return _list_rows(name, METRICS[name], run, export, execute(f"python -m bench.tutorials.plain_{name}", run.folder))
+
+    execute("python -m bench.tutorials.same_work", run.folder)
+    plain = execute(f"python -m bench.tutorials.plain_{name}", run.folder)
+    return _list_rows(name, METRICS[name], run, export, plain)
 
 
 def _list_rows(title: str, metric: str, run: Outcome, export: Outcome, plain: Outcome) -> list[str]:
-    ours, theirs = (read_metric(outcome, metric) for outcome in (run, plain))
+    ours = read_metric(run, metric)
+    theirs = read_metric(plain, metric)
     costs = [
         ("CPU time of the run", run.cpu_s, plain.cpu_s, "s"),
         ("CPU time of run and export", run.cpu_s + export.cpu_s, plain.cpu_s, "s"),
@@ -51,9 +54,11 @@ def main() -> None:
     parser.add_argument("--only", action="append", choices=METRICS, help="one tutorial; repeatable")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the data and the models in this new folder")
     options = parser.parse_args()
+
     print(format_machine(get_machine()))
     os.environ["OMP_NUM_THREADS"] = "1"
     os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
+
     print("\n| tutorial | metric | FLoBC | plain loop | difference or ratio |\n|---|---|---|---|---|", flush=True)
     with tempfile.TemporaryDirectory() as temporary:
         execute("python -m flobc.ops.compile_kernels", Path(temporary))

@@ -33,22 +33,32 @@ def list_commands(name: str) -> list[str]:
 
 
 def execute(command: str, folder: Path) -> Outcome:
-    """Execute a command of the shell, with this Python's programs and this checkout. **Raises** RuntimeError."""
+    """Execute a shell command, with this Python's programs and this checkout.
+
+    Raises:
+        RuntimeError: If the command fails.
+    """
     first = {"PATH": Path(sys.executable).parent, "PYTHONPATH": ROOT}
     paths = {name: os.pathsep.join(filter(None, [str(path), os.environ.get(name)])) for name, path in first.items()}
+
     with tempfile.TemporaryFile("w+") as file:
         process = subprocess.Popen(command, shell=True, cwd=folder, env=os.environ | paths, stdout=file, stderr=file)
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
         file.seek(0)
         output = file.read()
+
     if process.returncode:
         raise RuntimeError(f"{command} ended with exit code {process.returncode}:\n{output}")
     return Outcome(command, folder, output, usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
 
 
 def follow(commands: list[str], folder: Path, execute: Callable[[str, Path], Outcome] = execute) -> list[Outcome]:
-    """Execute commands in an empty folder. **Raises** RuntimeError if one fails."""
+    """Execute commands in an empty folder.
+
+    Raises:
+        RuntimeError: If one fails.
+    """
     outcomes = []
     for command in commands:
         if command.startswith("cd "):

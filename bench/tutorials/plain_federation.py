@@ -10,6 +10,7 @@ def federate(model, dataset, collate, compute_loss):
     """Train with the shards, steps and learning rates of the tutorial's run. Yield after each round, for the test."""
     weights = [weight for weight in model.parameters() if weight.requires_grad]
     total = sum(map(len, WORK["shards"]))
+
     for rate in WORK["rates"]:
         start = [weight.detach().clone() for weight in weights]
         mean = [torch.zeros_like(weight) for weight in weights]
@@ -19,6 +20,7 @@ def federate(model, dataset, collate, compute_loss):
             train(weights, Subset(dataset, rows), collate, compute_loss, rate)
             for part, weight in zip(mean, weights, strict=True):
                 part.add_(weight.detach(), alpha=len(rows) / total)
+
         assign(weights, mean)
         model.eval()
         yield

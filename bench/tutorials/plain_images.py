@@ -32,6 +32,7 @@ model = AutoModelForImageClassification.from_pretrained(
 )
 preparation = timm.data.resolve_data_config({"input_size": (3, 64, 64)}, model.config.pretrained_cfg)
 dataset = ImageFolder("images", timm.data.create_transform(**preparation))
+
 convolutions = [name for name, layer in model.named_modules() if isinstance(layer, nn.Conv2d)]
 whole = [name for name, layer in model.named_modules() if isinstance(layer, nn.BatchNorm2d | nn.Linear)]
 model = get_peft_model(model, LoraConfig(r=8, lora_alpha=16, target_modules=convolutions, modules_to_save=whole))
@@ -39,6 +40,7 @@ norms = [layer for layer in model.modules() if isinstance(layer, nn.BatchNorm2d)
 for weight in model.parameters():
     if weight.dim() == 4 and not weight.requires_grad:
         weight.data = weight.data.contiguous(memory_format=torch.channels_last)
+
 scores = [measure_accuracy(model, dataset, collate) for _ in federate(model, dataset, collate, compute_loss)]
 print(f"test accuracy {scores[-1]:.4f}")
 model.merge_and_unload().save_pretrained("plain")

@@ -16,6 +16,7 @@ def fine_tune(model, dataset, collate, learning_rate):
     weights = [weight for weight in model.parameters() if weight.requires_grad]
     optimizer = torch.optim.AdamW(weights, learning_rate)
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.0, len(loader))
+
     model.train()
     for batch in loader:
         optimizer.zero_grad()
@@ -23,6 +24,7 @@ def fine_tune(model, dataset, collate, learning_rate):
         torch.nn.utils.clip_grad_norm_(weights, 1.0)
         optimizer.step()
         schedule.step()
+
     model.eval()
     print(f"test accuracy {measure_accuracy(model, dataset, collate):.4f}")
     model.merge_and_unload().save_pretrained("plain")

@@ -24,13 +24,16 @@ from flobc.learning.frameworks.pytorch.batches import iterate_batches
 def divide_data(settings: ResolvedSettings) -> dict[str, list]:
     options = parse_data_name(settings.task.partition(":")[2])
     data = Path(options.path)
-    if files := list_files(data):
+
+    files = list_files(data)
+    if files:
         table = join_tables(data.name, [read_any_table(file) for file in files])
         labels = TableEncoding(recognise_label(table, options.label), ()).encode_labels(table)
         sites = np.array(table.files) if len(files) > 1 else None
     else:
         labels = np.unique([image.label for image in list_folder(data)], return_inverse=True)[1]
         sites = None
+
     train, validation, test = divide(labels, sites)
     scheme = parse_scheme(settings.partition)
     shards = assign_indices(labels[train], settings.trainers, scheme, 0, None if sites is None else sites[train])
@@ -47,6 +50,7 @@ def main() -> None:
     settings = load_settings(Path("run"), load_genesis(Path("run")).params)
     training = settings.training
     parts = divide_scans() if Path("scans").is_dir() else divide_data(settings)
+
     batches = [rows for shard in parts["shards"] for rows in iterate_batches(len(shard), training, torch.Generator())]
     work = {
         "examples": sum(map(len, batches)) * settings.rounds,

@@ -81,14 +81,16 @@ def draw(layout: Dashboard) -> str:
             .keep_time(True)
         )
     )
+
     lines_height = LOW_LINES_HEIGHT if layout.fits_screen else LINES_HEIGHT
-    offset = 0
+    panel_id = 0
     for row in layout.rows:
         if not layout.fits_screen:
             built = built.with_row(dashboard.Row(row.title))
         for panel in row.panels:
-            offset += 1
-            built = built.with_panel(_build_panel(panel, lines_height).id(offset))
+            panel_id += 1
+            built = built.with_panel(_build_panel(panel, lines_height).id(panel_id))
+
     data = built.build().to_json()
     data["annotations"] = {
         "list": [
@@ -110,8 +112,8 @@ def _build_annotation(name: str, matcher: str, colour: str) -> dict[str, object]
 
 def _build_variables(layout: Dashboard) -> list[Builder[VariableModel]]:
     namespace = _build_query("namespace", "Namespace", f"label_values({layout.found_by}, namespace)")
-    asked = f'label_values({layout.found_by}{{namespace=~"$namespace"}}, release)'
-    release = _build_query("release", "Release", asked).multi(False).include_all(False)
+    releases = f'label_values({layout.found_by}{{namespace=~"$namespace"}}, release)'
+    release = _build_query("release", "Release", releases).multi(False).include_all(False)
     return [dashboard.DatasourceVariable("datasource").label("Source").type("prometheus"), namespace, release]
 
 
@@ -128,6 +130,7 @@ def _build_query(name: str, label: str, query: str) -> dashboard.QueryVariable:
 
 def _build_panel(panel: Panel, lines_height: int) -> PanelBuilder:
     built = _build_lines(panel, lines_height) if panel.kind in ("lines", "stack") else _build_number(panel)
+
     description = panel.description
     if panel.limit is not None:
         description += f" Alert: {panel.limit.alert} (`flobc docs {panel.limit.alert}`)."
@@ -135,9 +138,10 @@ def _build_panel(panel: Panel, lines_height: int) -> PanelBuilder:
     built = built.no_value(next(text for part, text in NO_DATA.items() if part in panel.queries[0].expr))
     if panel.decimals is not None:
         built = built.decimals(panel.decimals)
+
     for letter, query in zip("ABCDEFGH", panel.queries, strict=False):
-        asked = prometheus.Dataquery().expr(query.expr).legend_format(query.legend).ref_id(letter).datasource(SOURCE)
-        built = built.with_target(asked.instant() if panel.kind in INSTANT else asked.range())
+        target = prometheus.Dataquery().expr(query.expr).legend_format(query.legend).ref_id(letter).datasource(SOURCE)
+        built = built.with_target(target.instant() if panel.kind in INSTANT else target.range())
     return built.thresholds(_build_thresholds(panel.limit))
 
 
@@ -155,6 +159,7 @@ def _build_number(panel: Panel) -> stat.Panel:
     text = BigValueTextMode.NAME if panel.kind == "name" else BigValueTextMode.VALUE
     if panel.kind == "number" and "{{" in panel.queries[0].legend:  # a label says what the number is
         text = BigValueTextMode.VALUE_AND_NAME
+
     built = (
         stat.Panel()
         .height(NUMBER_HEIGHT)
@@ -162,6 +167,7 @@ def _build_number(panel: Panel) -> stat.Panel:
         .graph_mode(BigValueGraphMode.NONE if panel.kind in INSTANT else BigValueGraphMode.AREA)
         .reduce_options(common.ReduceDataOptions().calcs(["lastNotNull"]).values(False))
     )
+
     if panel.kind == "flag":
         words = {"0": ValueMappingResult(text="no"), "1": ValueMappingResult(text="yes")}
         built = built.mappings([ValueMap(options=words)])
@@ -177,6 +183,7 @@ def _build_lines(panel: Panel, height: int) -> timeseries.Panel:
         .display_mode(LegendDisplayMode.LIST)
         .placement(LegendPlacement.RIGHT if has_many else LegendPlacement.BOTTOM)
     )
+
     built = timeseries.Panel().height(height).legend(legend).show_points(VisibilityMode.AUTO).line_width(1)
     if panel.kind == "stack":
         built = built.stacking(common.StackingConfig().mode(StackingMode.NORMAL)).fill_opacity(30)

@@ -22,7 +22,7 @@ _ROLES = 'job=~"trainer|validator|ledger"'
 _PROCESSES = 'job=~"trainer|validator|ledger|explorer"'
 _ENDED = 'method!="Ledger/Follow"'
 
-THERE = Row(
+AVAILABILITY = Row(
     "Availability",
     Panel(
         "Up",
@@ -198,5 +198,5 @@ DASHBOARD = Dashboard(
     "flobc-services",
     "FLoBC: services RED",
     "Rates, errors and durations of calls and jobs, and the resources of processes.",
-    (THERE, CALLS, WORK, PAGES, USE),
+    (AVAILABILITY, CALLS, WORK, PAGES, USE),
 )

@@ -29,7 +29,7 @@ def main(grid: Grid, context: Context) -> None:
     weights = arrays.build_weights(parameters)
     step = np.mean([arrays.build_perturbation(client, parameters) for client in range(clients)], axis=0)
 
-    def note_round(server_round: int, record: ArrayRecord) -> None:
+    def record_round(server_round: int, record: ArrayRecord) -> None:
         """Called before the first round and after each round. It delays the next round by some milliseconds."""
         at_s = time.monotonic()
         error = float(np.abs(record["weights"].numpy() - (weights + server_round * step)).max())
@@ -41,5 +41,5 @@ def main(grid: Grid, context: Context) -> None:
         grid=grid,
         initial_arrays=ArrayRecord({"weights": Array(weights)}),
         num_rounds=int(context.run_config["rounds"]),
-        evaluate_fn=note_round,
+        evaluate_fn=record_round,
     )

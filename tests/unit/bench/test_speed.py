@@ -99,7 +99,7 @@ def test_services_are_measured_only_with_the_codings_that_are_wanted():
 
 
 @pytest.mark.parametrize(
-    ("troubles", "require_peer", "code"),
+    ("errors", "require_peer", "code"),
     [
         ({}, True, 0),
         ({"peers.flower_simulation": "no"}, False, 0),
@@ -107,8 +107,8 @@ def test_services_are_measured_only_with_the_codings_that_are_wanted():
         ({"speed.rounds": "no"}, False, 1),
     ],
 )
-def test_the_exit_code_says_whose_measurements_are_missing(troubles, require_peer, code):
-    assert speed.choose_exit_code(troubles, require_peer) == code
+def test_the_exit_code_says_whose_measurements_are_missing(errors, require_peer, code):
+    assert speed.choose_exit_code(errors, require_peer) == code
 
 
 def test_a_program_that_does_not_exist_is_named():
