@@ -27,11 +27,22 @@ class SiteNodes:
 
 @dataclass(frozen=True)
 class StudySummary:
-    """What a checked proof says about a study. ``not_taking_part`` names the invited sites that are no ``members``.
+    """What a checked proof says about a study.
 
-    The proposer chose the ``purpose``, which can be any printable text. All names are letters, digits and hyphens.
-    ``departures`` has the signed reasons of sites that withdrew or failed, and ``results`` says where the results page
-    is. Only a study's folder has these two.
+    All names are letters, digits and hyphens. Only a study's folder has ``departures`` and the results page.
+
+    Attributes:
+        name: The study's name.
+        purpose: Any printable text that the proposer chose.
+        federation: The name of the federation in which the study was proposed.
+        federation_id: The id of that federation.
+        proposer: The name of the proposing site.
+        dataset: The name of the data set on which the sites train.
+        members: The sites that run nodes.
+        not_taking_part: The invited sites that are not among the members.
+        held_out: The sites that only evaluate the model.
+        departures: The signed reasons of sites that withdrew or failed, by name.
+        results: Where the results page is, in words.
     """
 
     name: str
@@ -49,11 +60,16 @@ class StudySummary:
 
 @dataclass(frozen=True)
 class Annotations:
-    """Names and attacks of nodes by public key, and the height at which training ends; None if it is unknown.
+    """What is known about a chain beside its blocks. Only the names come from the chain itself (CHAIN-52).
 
-    Only the ``names`` come from the chain (CHAIN-52). In a ``study``, a site's trainer and validator both have the
-    site's name. ``run`` is the directory of a run in one process, which may get results per site when it ends.
-    ``sites`` are those of a study or a run. ``experiment`` says what processes do on purpose, by their names.
+    Attributes:
+        names: The name of each node by public key. In a study, a site's trainer and validator have the site's name.
+        attacks: The attack of each attacker by public key.
+        rounds: The height at which training ends, or None if it is unknown.
+        run: The directory of a run in one process, which may get results per site when it ends.
+        study: The chain's study, if it has one.
+        sites: The sites of a study or a run.
+        experiment: What processes do on purpose, such as an attack or a slowdown, by their names.
     """
 
     names: Mapping[bytes, str] = field(default_factory=dict)
@@ -70,8 +86,11 @@ class Annotations:
 
     def find_behaviour(self, key: bytes) -> str | None:
         """Return what a trainer does on purpose, such as an attack or a slowdown, or None."""
-        processes = list_process_names(self.names[key]) if key in self.names else []
-        return next((self.experiment[name] for name in processes if name in self.experiment), self.attacks.get(key))
+        if key in self.names:
+            for process in list_process_names(self.names[key]):
+                if process in self.experiment:
+                    return self.experiment[process]
+        return self.attacks.get(key)
 
     def sort_by_name(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return keys in the order of their names, in which trainer-2 comes before trainer-10."""

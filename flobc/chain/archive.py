@@ -53,9 +53,14 @@ _NAME = re.compile(r"(\d{8,19})-(\d{8,19})\.flobc\.zip")
 
 
 def open_object_store(address: str) -> ObjectStore:
-    """Return the object store at ``s3://BUCKET/PREFIX`` or in a folder. **Raises** UsageError."""
+    """Return the object store at ``s3://BUCKET/PREFIX`` or in a folder.
+
+    Raises:
+        UsageError: The address of a bucket cannot be used.
+    """
     if not address.startswith(BUCKET):
         return FolderStore(Path(address).expanduser())
+
     from flobc.adapters.s3 import BucketStore  # noqa: PLC0415 - an optional package
 
     return BucketStore(address)
@@ -77,22 +82,34 @@ def get_part_name(first: int, height: int) -> str:
 def list_parts(store: ObjectStore) -> list[Segment]:
     """Return the parts of the archive in an object store, in the order of their names. Other files are ignored.
 
-    **Raises** TransientError, UsageError.
+    Raises:
+        TransientError: The store does not answer.
+        UsageError: The store cannot be listed.
     """
-    matches = ((name, _NAME.fullmatch(name)) for name in store.list_names())
-    return [Segment(int(match[1]), int(match[2]), partial(_open_part, store, name)) for name, match in matches if match]
+    parts = []
+    for name in store.list_names():
+        match = _NAME.fullmatch(name)
+        if match:
+            parts.append(Segment(first=int(match[1]), height=int(match[2]), open=partial(_open_part, store, name)))
+    return parts
 
 
 def _open_part(store: ObjectStore, name: str) -> ExportReader:
     reader = ExportReader(f"{store.name}/{name}", partial(store.open, name))
-    if name != (expected := get_part_name(reader.first, reader.height)):
+    expected = get_part_name(reader.first, reader.height)
+    if name != expected:
         reader.close()
         raise DataError(f"{reader.name} has other blocks than its name says; rename it to {expected}.")
     return reader
 
 
 def list_other_files(store: ObjectStore) -> tuple[str, ...]:
-    """Return the paths of the files in an object store that are no parts. **Raises** TransientError, UsageError."""
+    """Return the paths of the files in an object store that are not parts.
+
+    Raises:
+        TransientError: The store does not answer.
+        UsageError: The store cannot be listed.
+    """
     names = list_files(Path(store.name)) if isinstance(store, FolderStore) else store.list_names()
     return tuple(f"{store.name}/{name}" for name in names if not _NAME.fullmatch(name))
 
@@ -101,10 +118,13 @@ def list_other_files(store: ObjectStore) -> tuple[str, ...]:
 class ArchiveReport:
     """What was archived.
 
-    - ``height``: the newest block in the archive.
-    - ``parts``, ``blocks``: the names of the new parts, and how many new blocks they have.
-    - ``lost``: heights that are missing in the archive, because the source deleted these blocks too early.
-    - ``is_late``: whether the source had already deleted, or would soon have deleted, blocks that were not archived.
+    Attributes:
+        chain: The chain id.
+        height: The newest block in the archive.
+        parts: The names of the new parts.
+        blocks: The number of new blocks in them.
+        lost: Heights that are missing in the archive, because the source deleted these blocks too early.
+        is_late: Whether the source had already deleted, or would soon have deleted, blocks that were not archived.
     """
 
     chain: bytes
@@ -118,40 +138,59 @@ class ArchiveReport:
 def archive_chain(
     source: ChainReader, store: ObjectStore, *, payloads: bool = False, progress: Progress | None = None
 ) -> ArchiveReport:
-    """Write the blocks that the archive in ``store`` lacks, as one part or several.
+    """Write the blocks that an archive lacks, as one part or several.
 
-    ``payloads`` also stores the updates that the source still has. ``progress`` is called with (height done, newest
-    height).
+    Args:
+        source: The chain, which must have its log.
+        store: The folder or bucket of the archive. It may be empty.
+        payloads: Whether to also store the updates that the source still has.
+        progress: Called after each part with its height and the source's newest height.
 
-    **Raises**
+    Returns:
+        The new parts, and whether the archive came too late for some blocks.
 
-    - UsageError if the archive belongs to another chain, or cannot be written.
-    - VerificationError if the source has other blocks than the archive.
-    - DataError if the source is damaged or lacks a part of the log; TransientError if a server is unreachable.
+    Raises:
+        UsageError: The archive belongs to another chain, or cannot be written.
+        VerificationError: The source has other blocks than the archive.
+        DataError: The source is damaged, or lacks a part of the log.
+        TransientError: A server is unreachable.
     """
     newest = max(list_parts(store), key=lambda segment: segment.height, default=None)
     with ExitStack() as stack:
-        before = None if newest is None else stack.enter_context(closing(newest.open()))
-        if before is not None:
-            _require_continued(before, source, store)
-        height = 0 if before is None else before.height
-        is_late = before is not None and _is_late(source, height)
-        joint = _Joint(height, None if before is None else before.end, before)
+        tip = _ArchiveTip(height=0, checkpoint=None)
+        is_late = False
+        if newest is not None:
+            last_part = stack.enter_context(closing(newest.open()))
+            _require_continued(last_part, source, store)
+            tip = _ArchiveTip(last_part.height, last_part.end, last_part)
+            is_late = _is_late(source, tip.height)
+        old_height = tip.height
+
+        # Ledgers soon delete this model, so it is read before everything else.
+        models = _read_newest_model(source) if tip.height < source.height else {}
+
         names = []
         lost = range(0)
-        # Ledgers soon delete this model, so it is read before everything else.
-        models = _read_newest_model(source) if height < source.height else {}
-        while joint.height < source.height:
-            part = _Part(source, joint, models, payloads)
-            names.append(get_part_name(part.first, part.height))
-            with store.writing(names[-1]) as file:
+        while tip.height < source.height:
+            part = _Part(source, tip, models, payloads=payloads)
+            name = get_part_name(part.first, part.height)
+            with store.writing(name) as file:
                 write_export(part, file, payloads=payloads)
+
+            names.append(name)
             lost = lost or part.lost
-            joint = _Joint(part.height, part.end)
+            tip = _ArchiveTip(part.height, part.end)
             if progress is not None:
                 progress(part.height, source.height)
-    blocks = joint.height - height - len(lost)
-    return ArchiveReport(get_chain_id(source.genesis), joint.height, tuple(names), blocks, lost, is_late)
+
+    return ArchiveReport(
+        chain=get_chain_id(source.genesis),
+        height=tip.height,
+        parts=tuple(names),
+        blocks=tip.height - old_height - len(lost),
+        lost=lost,
+        is_late=is_late,
+    )
 
 
 def _require_continued(before: ChainReader, source: ChainReader, store: ObjectStore) -> None:
@@ -163,8 +202,10 @@ def _require_continued(before: ChainReader, source: ChainReader, store: ObjectSt
             f"The archive in {store.name} belongs to chain {actual.hex()[:12]}, not to chain {chain.hex()[:12]}; "
             "choose another place."
         )
+
     height = min(before.height, source.height)
     if height < max(before.first, source.first) - 1:
+        # The two have no header in common that could be compared.
         return
     if get_header_digest(before, height) != get_header_digest(source, height):
         raise VerificationError(
@@ -188,28 +229,32 @@ def _read_newest_model(source: ChainReader) -> dict[bytes, Vector]:
 
 
 @dataclass(frozen=True)
-class _Joint:
-    """The newest archived block: its height and checkpoint, and the part that may have its model."""
+class _ArchiveTip:
+    """The newest archived block: its height and checkpoint, and the stored part that may have its model."""
 
     height: int
-    end: Checkpoint | None
-    before: ChainReader | None = None
+    checkpoint: Checkpoint | None
+    part: ChainReader | None = None
 
 
 class _Part(ChainReader):
-    """The source's next blocks after a joint. ``records`` must be read after all blocks, and sets ``end``."""
+    """The source's next blocks after the archive's tip. ``records`` must be read after all blocks, and sets ``end``."""
 
-    def __init__(self, source: ChainReader, joint: _Joint, models: dict[bytes, Vector], payloads: bool) -> None:
-        super().__init__(source.name, source.genesis, 0, _find_start(source, joint))
+    def __init__(self, source: ChainReader, tip: _ArchiveTip, models: dict[bytes, Vector], *, payloads: bool) -> None:
+        super().__init__(source.name, source.genesis, 0, _find_start(source, tip))
         self.study_proof = source.study_proof
+        self.lost = range(tip.height + 1, self.first)
+        self.height = min(max(self.first - 1, tip.height) + PART_BLOCKS, source.height)
+
         self._source = source
-        self._joint = joint
+        self._tip = tip
         self._models = models
         self._payloads = payloads
-        self.lost = range(joint.height + 1, self.first)
-        self.height = min(max(self.first - 1, joint.height) + PART_BLOCKS, source.height)
+
+        # ``block`` notes what it has handed out, so that ``records`` can compare this with the log.
         self._digests: dict[int, bytes] = {}
         self._certificates: dict[int, tuple[Seal, ...]] = {}
+
         head = self.block(self.height)
         self._wanted = set() if head is None else set(list_public_vectors(self.genesis.params, head.header))
         if self.first == 1:
@@ -220,16 +265,20 @@ class _Part(ChainReader):
     def records(self) -> Iterator[bytes]:
         """Yield the records from the checkpoint to the one that certifies the last block.
 
-        **Raises** VerificationError if a block of the source is not the one that the log certifies.
+        Raises:
+            VerificationError: A block of the source is not the one that the log certifies.
+            DataError: The log ends before that record.
         """
         start = self.checkpoint
         offset = 0 if start is None else start.offset
         keeper = CheckpointKeeper(self._source.get_log_id())
+
         for step in fold_log(self.begin(), self._source.records_from(offset)):
             # If the log's offsets have gaps, this offset is too small. Then the next part only repeats some records.
             offset += 1
             keeper.take(step, offset)
             yield step.record
+
             if step.is_recovery and step.after.height >= self.height:
                 return  # the log of this whole part was lost
             if step.committed is not None:
@@ -237,16 +286,19 @@ class _Part(ChainReader):
                 if step.committed.height == self.height:
                     self.end = keeper.last or start
                     return
+
         raise DataError(
             f"The log of {self.name} ends before the record that certifies block {self.height}; archive the chain from "
             "a source with the whole log."
         )
 
     def _require_read(self, block: Block, known: Reconfigurations) -> None:
+        """Check that the block which was read from the source is this one, which the log certifies."""
         if self._digests.get(block.height) != compute_header_digest(block.header) + compute_digest(block.body):
             raise VerificationError(
                 block.height, "CHAIN-10", f"the block in {self.name} differs from the log; rebuild the ledger's store"
             )
+
         certificate = self._certificates[block.height]
         if certificate != block.certificate:  # a log that was restored may have the seals of another quorum
             require_quorum(self.genesis, known, block.header, certificate)
@@ -269,52 +321,58 @@ class _Part(ChainReader):
         """Return a model that this part needs, or None."""
         if digest not in self._wanted:
             return None
+
         model = self._models.get(digest)
-        model = self._source.model(digest) if model is None else model
-        before = self._joint.before
-        return before.model(digest) if model is None and before is not None else model
+        if model is None:
+            model = self._source.model(digest)
+        if model is None and self._tip.part is not None:
+            model = self._tip.part.model(digest)
+        return model
 
     def _open_again(self) -> ChainReader:
-        return _Part(self._source, self._joint, self._models, self._payloads)
+        return _Part(self._source, self._tip, self._models, payloads=self._payloads)
 
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""
         return {height: value for height, value in self._source.tests().items() if self.first <= height <= self.height}
 
 
-def _find_start(source: ChainReader, joint: _Joint) -> Checkpoint | None:
-    """Return the checkpoint of the joint's block, or the source's first one if the source begins after the joint."""
+def _find_start(source: ChainReader, tip: _ArchiveTip) -> Checkpoint | None:
+    """Return the checkpoint of the tip's block, or the source's first one if the source begins after the tip."""
+    # Ledgers may still have blocks and records before the checkpoint that they give to readers.
+    archived = tip.checkpoint
+    is_in_log = (
+        archived is not None and archived.log_id == source.get_log_id() and archived.offset >= source.get_log_start()
+    )
+    if is_in_log and source.block(tip.height) is not None:
+        return archived
+
     first = source.checkpoint
-    end = joint.end
-    is_in_log = end is not None and end.log_id == source.get_log_id() and end.offset >= source.get_log_start()
-    if is_in_log and source.block(joint.height) is not None:
-        return end  # ledgers may still have blocks and records before the checkpoint that they give to readers
-    if joint.height < source.first:
+    if tip.height < source.first or (first is not None and first.height == tip.height):
         return first
-    if first is not None and first.height == joint.height:
-        return first
+
+    # Neither checkpoint fits, so replay the source's log up to the tip.
     offset = 0 if first is None else first.offset
     keeper = CheckpointKeeper(source.get_log_id())
     for step in fold_log(source.begin(), source.records()):
         offset += 1
         keeper.take(step, offset)
-        if step.is_recovery and step.after.height >= joint.height:
-            return _build_checkpoint(source, joint.height)
-        if keeper.last is not None and keeper.last.height == joint.height:
+        if step.is_recovery and step.after.height >= tip.height:
+            return _build_checkpoint(source, tip.height)
+        if keeper.last is not None and keeper.last.height == tip.height:
             return keeper.last
-    raise DataError(f"The log of {source.name} does not certify block {joint.height}; use a source with the whole log.")
+    raise DataError(f"The log of {source.name} does not certify block {tip.height}; use a source with the whole log.")
 
 
 def _build_checkpoint(source: ChainReader, height: int) -> Checkpoint:
-    """Return the checkpoint of a block whose records were lost. The new log is read from its beginning (CHAIN-21).
-
-    **Raises** DataError if the source lacks the block's state, VerificationError if a block is not certified.
-    """
+    """Return the checkpoint of a block whose records were lost. The new log is read from its beginning (CHAIN-21)."""
     block = read_certified_block(source, height)
     parent = read_certified_block(source, height - 1) if height > source.first else source.begin().head
+
     state = source.state(block.header.state)
     if state is None:
         raise DataError(f"{source.name} has neither the log nor the state of block {height}; archive from a ledger.")
     core = decode_state(state, block.header.state)
+
     known = tuple(item for item in source.light_client.reconfigurations if item.header.height < height)
     return Checkpoint(block, parent.header, parent.certificate, core, 0, source.get_log_id(), known)

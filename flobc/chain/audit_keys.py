@@ -22,9 +22,16 @@ _MAX_BYTES = 1 << 30
 
 
 def encode_grant(chain: bytes, auditor: bytes, known: Mapping[bytes, bytes]) -> str:
-    """Return the contents of a file with which only the ``auditor`` can use the secrets ``known``, by update id."""
+    """Return the contents of a file with which only an auditor can read some updates.
+
+    Args:
+        chain: The chain id.
+        auditor: The auditor's public key.
+        known: The secrets of the updates, by update id.
+    """
     secret = secrets.token_bytes(SECRET_BYTES)
     content = json.dumps({update.hex(): item.hex() for update, item in known.items()}).encode()
+
     data = {
         "format": FORMAT,
         "version": VERSION,
@@ -39,19 +46,29 @@ def encode_grant(chain: bytes, auditor: bytes, known: Mapping[bytes, bytes]) -> 
 def load_grant(path: Path, chain: bytes, auditor: Identity) -> dict[bytes, bytes]:
     """Return the secrets in a file, by update id.
 
-    **Raises** DataError if the file is missing or damaged, UsageError if it is for another chain or another key.
+    Args:
+        path: A file with the text of ``encode_grant``.
+        chain: The id of the chain for which the file must be.
+        auditor: The key pair for which the secrets were encrypted.
+
+    Raises:
+        DataError: The file is missing or damaged.
+        UsageError: The file is for another chain or another key.
     """
     try:
         data = json.loads(read_regular(path, _MAX_BYTES) or b"")
         if (data["format"], data["version"]) != (FORMAT, VERSION):
             raise ValueError
+
         for name, expected in (("chain", chain), ("auditor", auditor.public_key)):
             if data[name] != expected.hex():
                 raise UsageError(
                     f"The secrets in {path} are for {name} {data[name][:12]}, not for {expected.hex()[:12]}; "
                     "give the matching chain and key."
                 )
+
         secret = unwrap_secret(bytes.fromhex(data["keys"]), chain, [auditor.public_key], auditor)
+        # A stream cipher decrypts by encrypting again.
         content = json.loads(encrypt_chunk(secret or b"", chain, 0, bytes.fromhex(data["secrets"])))
         return {bytes.fromhex(update): bytes.fromhex(item) for update, item in content.items()}
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:

@@ -19,24 +19,32 @@ _PAGE = 1000
 def find_best(reader: ChainReader, metric: str = "loss") -> BestModel:
     """Return the best model among the stored blocks and the one that a ledger has kept.
 
-    **Raises** DataError if no model was measured, and VerificationError if the result's metrics are not certified.
+    Raises:
+        DataError: No model was measured.
+        VerificationError: The result's metrics are not certified.
     """
     monitored = get_monitored(reader.genesis, metric)
     best = read_pruned_best(reader)
     for parent, child in pairwise(_read_headers(reader)):
         best = choose_best(best, parent, child, monitored)
+
     if best is None:
         raise DataError(f"No block in {reader.name} has the validators' {metric}, so no model is best; give a height.")
     return _require_certified(reader, best)
 
 
 def read_pruned_best(reader: ChainReader) -> BestModel | None:
-    """Return the best model that a ledger has kept, if its block is deleted. **Raises** VerificationError.
+    """Return the best model that a ledger has kept, if its block is deleted.
 
-    Stored blocks need no trust in the ledger's choice.
+    If the block is still stored, the caller can find the model without trusting the ledger's choice.
+
+    Raises:
+        VerificationError: The model's metrics are not certified.
     """
     best = reader.read_kept_best() if reader.first > 1 else None
-    return None if best is None or best.height >= reader.first else _require_certified(reader, best)
+    if best is None or best.height >= reader.first:
+        return None
+    return _require_certified(reader, best)
 
 
 def _require_certified(reader: ChainReader, best: BestModel) -> BestModel:
@@ -49,8 +57,11 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
     height = reader.first
     if height == 1:
         yield build_initial_state(reader.genesis).head.certified_header
+
     while height <= reader.height:
-        page = reader.read_headers(height, min(_PAGE, reader.height + 1 - height)) or [reader.require_block(height)]
+        page = reader.read_headers(height, min(_PAGE, reader.height + 1 - height))
+        if not page:
+            page = [reader.require_block(height)]
         yield from (block.certified_header for block in page)
         height += len(page)
 
@@ -58,5 +69,5 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
 def describe_best(best: BestModel, metric: str, newest: int) -> str:
     """Return the height and the metric of the best model, in a chain of height ``newest``."""
     value = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
-    doubt = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
-    return f"height {best.height}, validators' {metric} {value:.4f}{doubt}"
+    caveat = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
+    return f"height {best.height}, validators' {metric} {value:.4f}{caveat}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -29,7 +28,9 @@ RETRY_S = 0.5
 def read_certified_block(reader: ChainReader, height: int) -> Block:
     """Return a block after checking its certificate and its body (CHAIN-6, CHAIN-8).
 
-    **Raises** VerificationError, and DataError if the block is missing.
+    Raises:
+        VerificationError: The block is not certified, or its body does not match its header.
+        DataError: The block is missing.
     """
     return require_certified(reader.light_client, reader.require_block(height), height)
 
@@ -37,34 +38,48 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
 def require_blocks(reader: ChainReader) -> list[Header]:
     """Check all that needs no rule of a round: the blocks from 1 on, the stored models, and the log's checksums.
 
-    Return the headers. **Raises** VerificationError, DataError.
+    Returns:
+        The headers, oldest first.
+
+    Raises:
+        VerificationError: A block is not certified, or a body or a model does not match its header.
+        DataError: A block is missing, or the log is damaged.
     """
     client = LightClient(reader.genesis)
     headers = []
-    heights = {reader.genesis.initial_model: 0}
+    heights_by_digest = {reader.genesis.initial_model: 0}
     for height in range(1, reader.height + 1):
         block = reader.require_block(height)
         client.accept(block.header, block.certificate)
         require_body(block)
         headers.append(block.header)
-        heights |= dict.fromkeys(block.header.vectors, height)
-    for digest, height in heights.items():
-        if (data := reader.encoded_model(digest)) is not None:
+        heights_by_digest |= dict.fromkeys(block.header.vectors, height)
+
+    for digest, height in heights_by_digest.items():
+        data = reader.encoded_model(digest)
+        if data is not None:
             require_model_digest(reader.genesis.model, data, digest, height)
-    deque(reader.records(), maxlen=0)
+
+    for _ in reader.records():  # reading a record checks its checksum
+        pass
     return headers
 
 
 def require_template(closed: ClosedRound, stored: Block) -> None:
     """Check that a stored block has the header from the log. The results of their aggregation may differ.
 
-    **Raises** VerificationError.
+    Raises:
+        VerificationError: The headers differ in another field.
     """
     _require_equal(closed.height, "header", closed.template, build_closed_round(stored, closed.params).template)
 
 
 def require_same(from_log: Block, stored: Block) -> None:
-    """Check that a stored block equals the block computed from the log. **Raises** VerificationError."""
+    """Check that a stored block equals the block computed from the log.
+
+    Raises:
+        VerificationError: They differ. The message names the first field that does.
+    """
     _require_equal(from_log.height, "header", from_log.header, stored.header)
     _require_equal(from_log.height, "body", from_log.body, stored.body)
     _require_equal(from_log.height, "block", from_log, stored)
@@ -81,14 +96,17 @@ def _require_equal(height: int, part: str, expected: object, actual: object) -> 
 def read_certified_state(genesis: Genesis, ledger: LedgerPeer) -> ChainState:
     """Return the state of a ledger's newest block, after checking the block's certificate (CHAIN-6, CHAIN-10).
 
-    **Raises** VerificationError if the block is not certified, TransientError if the ledger does not have its state
-    yet.
+    Raises:
+        VerificationError: The block is not certified.
+        TransientError: The ledger does not have the block's state yet.
     """
     newest = ledger.get_head()
     if newest is None:
         return build_initial_state(genesis)
+
     client = build_light_client(genesis, ledger)
     client.require_certified(newest.header, newest.certificate)
+
     data = ledger.get_state(newest.header.state)
     if data is None:
         raise TransientError(f"The ledger has no state of block {newest.height} yet; try again.", RETRY_S)
@@ -98,12 +116,17 @@ def read_certified_state(genesis: Genesis, ledger: LedgerPeer) -> ChainState:
 def read_newest_state(reader: ChainReader) -> ChainState:
     """Return the state of a reader's newest block. If the reader has no states, this is the state at its log's end.
 
-    **Raises** VerificationError, DataError, TransientError.
+    Raises:
+        VerificationError: The block is not certified.
+        DataError: The block is missing, or the log is damaged.
+        TransientError: A server does not answer.
     """
-    block = read_certified_block(reader, reader.height) if reader.height else None
-    data = None if block is None else reader.state(block.header.state)
-    if block is not None and data is not None:
-        return reader.light_client.build_state(block, decode_state(data, block.header.state))
+    if reader.height:
+        block = read_certified_block(reader, reader.height)
+        data = reader.state(block.header.state)
+        if data is not None:
+            return reader.light_client.build_state(block, decode_state(data, block.header.state))
+
     state = reader.begin()
     for step in fold_log(state, reader.records()):
         state = step.after
@@ -122,6 +145,16 @@ def damage_breaks(height: int, rule: str) -> Iterator[None]:
 
 
 def require_model_digest(spec: ModelSpec, data: memoryview, digest: bytes, height: int) -> None:
-    """Check that the bytes of a stored model have its size and its digest. **Raises** VerificationError."""
+    """Check that the bytes of a stored model have the right size and digest.
+
+    Args:
+        spec: The chain's model, which gives the size and the chunks of the digest.
+        data: The model as little-endian float32 bytes.
+        digest: The digest under which the model is stored.
+        height: The height of the model's block, for the error.
+
+    Raises:
+        VerificationError: The size or the digest is wrong.
+    """
     if len(data) != 4 * spec.size or compute_encoded_digest(data, spec.chunk_size) != digest:
         raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")

@@ -10,18 +10,25 @@ from flobc.protocol.messages import Presence, get_record_type, read_record, veri
 
 
 def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> bool:
-    """Return whether the log's ``records`` show that too few trainers have steps left after this block (SYNC-27).
+    """Return whether too few trainers have steps left after a block (SYNC-27).
 
-    No block holds the last leave, so the trainers' signatures are the proof. Members and params must be those of the
-    genesis, as in a study.
+    No block holds the last leave, so the trainers' signatures are the proof.
+
+    Args:
+        genesis: The chain's genesis. Members and params must never have changed, as in a study.
+        records: The records of the log, in order.
+        height: The height of the block.
     """
     chain = get_chain_id(genesis)
-    kind = bytes([get_record_type(Presence)])
-    newest = {
-        record.trainer: record
-        for record in (read_record(data) for data in records if data[:1] == kind)
-        if isinstance(record, Presence) and record.chain == chain and verify_message(record)
-    }
+    prefix = bytes([get_record_type(Presence)])
+    newest: dict[bytes, Presence] = {}
+    for data in records:
+        if data[:1] != prefix:  # saves decoding all other records
+            continue
+        record = read_record(data)
+        if isinstance(record, Presence) and record.chain == chain and verify_message(record):
+            newest[record.trainer] = record
+
     finished = sum(
         is_finished(genesis.params, record.status) and record.height <= height
         for key, record in newest.items()

@@ -46,7 +46,11 @@ from flobc.protocol.versions import describe_format
 
 
 def require_free(out: Path, force: bool) -> None:
-    """Check that the path ``out`` is free, or may be overwritten. **Raises** UsageError."""
+    """Check that the path ``out`` is free, or may be overwritten.
+
+    Raises:
+        UsageError: It is not a regular file, or it exists and ``force`` is not set.
+    """
     if out.is_dir():
         raise UsageError(f"{out} is a directory; name a file in it.")
     if out.exists() and not out.is_file():
@@ -77,16 +81,22 @@ def export_chain(
     force: bool = False,
     progress: Progress | None = None,
 ) -> None:
-    """Write genesis, log, blocks, payloads, and the first, best and last model to ``out``, always in the same way.
+    """Write genesis, log, blocks, payloads, and the first, best and last model to a file.
 
-    If ``payloads`` is False, payloads are left out. The file is then small, but models cannot be recomputed from it.
-    With ``readable``, the file also contains the secrets of encrypted updates, so that its owner can read them.
-    ``progress`` is called with (entries written, total number of entries).
+    Equal chains give equal files. After an error, the file is unchanged.
 
-    **Raises** UsageError if ``out`` cannot be written, or if it exists and ``force`` is not set. **Raises**
-    NotFoundError if the secrets are wanted but none is known. **Raises** DataError if the source is damaged.
+    Args:
+        reader: The chain to export.
+        out: The zip file to write.
+        payloads: Whether to include the updates. Without them the file is small, but models cannot be recomputed.
+        readable: Whether to include the secrets of encrypted updates, so that the file's owner can read them.
+        force: Whether to replace an existing file.
+        progress: Called with the number of written entries and the number of all entries.
 
-    After an error, ``out`` is unchanged.
+    Raises:
+        UsageError: ``out`` cannot be written, or it exists and ``force`` is not set.
+        NotFoundError: The secrets are wanted, but none is known.
+        DataError: The source is damaged.
     """
     require_free(out, force)
     with writing(out), replace_atomically(out) as file:
@@ -104,38 +114,71 @@ def write_export(
     best_model: bool = False,
     progress: Progress | None = None,
 ) -> None:
-    """Write an export to an open file; see ``export_chain``. **Raises** DataError if the source is damaged."""
-    updates: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
-    models = {reader.genesis.initial_model}
+    """Write an export to an open file.
+
+    Args:
+        reader: The chain to export.
+        file: An empty binary file.
+        payloads: Whether to include the updates.
+        readable: Whether to include the secrets of encrypted updates.
+        best_model: Whether to include the best model beside the first and the last one.
+        progress: Called with the number of written entries and the number of all entries.
+
+    Raises:
+        NotFoundError: The secrets are wanted, but none is known.
+        DataError: The source is damaged.
+    """
+    pruned_best = read_pruned_best(reader) if best_model else None
+    best = pruned_best
     head = None
-    pruned = read_pruned_best(reader) if best_model else None
-    best = pruned
+    updates: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
     for block in read_blocks(reader):
         if payloads:
             updates.update(dict.fromkeys(decision.update for decision in block.body.decisions))
         if head is not None:  # the model before the first block is written anyway
             best = choose_best(best, head.certified_header, block.certified_header)
         head = block
-    for end in (head, None if reader.checkpoint is None else reader.checkpoint.block):
-        if end is not None:
-            models.update(end.header.vectors if readable else list_public_vectors(reader.genesis.params, end.header))
+
+    models = _list_boundary_models(reader, head, readable=readable)
     if best is not None and best_model:
         models.add(best.block.header.model)
-    is_encrypted = reader.genesis.params.payloads == "encrypted"
-    payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets) if readable and is_encrypted else None
-    total = reader.height - reader.first + len(models) + len(updates) + 5
+
+    payload_reader = None
+    if readable and reader.genesis.params.payloads == "encrypted":
+        payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets)
+
+    blocks = reader.height - reader.first + 1
+    total = blocks + len(models) + len(updates) + len((GENESIS, LOG, MANIFEST, TESTS))
     if reader.study_proof is not None:
         total += 1
+
     with zipfile.ZipFile(file, "w") as target:
-        _write_entry(target, BEST, None if pruned is None else [encode(pruned)])
+        if pruned_best is not None:
+            _write_entry(target, BEST, [encode(pruned_best)])
         for done, (name, pieces) in enumerate(_read_entries(reader, updates, models, head, payload_reader), 1):
-            _write_entry(target, name, pieces)
+            if pieces is not None:
+                _write_entry(target, name, pieces)
             if progress is not None:
                 progress(done, total)
 
 
+def _list_boundary_models(reader: ChainReader, head: Block | None, *, readable: bool) -> set[bytes]:
+    """Return the digests of the first model, and of the vectors with which the stored blocks begin and end."""
+    digests = {reader.genesis.initial_model}
+    oldest = None if reader.checkpoint is None else reader.checkpoint.block
+    for block in (head, oldest):
+        if block is not None:
+            header = block.header
+            digests.update(header.vectors if readable else list_public_vectors(reader.genesis.params, header))
+    return digests
+
+
 def read_blocks(reader: ChainReader) -> Iterator[Block]:
-    """Yield the stored blocks. **Raises** DataError if a block is damaged or missing."""
+    """Yield the stored blocks.
+
+    Raises:
+        DataError: A block is damaged or missing.
+    """
     return map(reader.require_block, range(reader.first, reader.height + 1))
 
 
@@ -152,14 +195,30 @@ def _read_entries(
     """Yield the name and content of every entry. The content is None if the source lacks it."""
     for block in read_blocks(reader):
         yield get_block_entry(block.height), [encode(block)]
+
     if reader.checkpoint is not None:
         yield CHECKPOINT, [encode(reader.checkpoint)]
     yield GENESIS, [encode(reader.genesis)]
     if reader.study_proof is not None:
         yield STUDY, [reader.study_proof]
+
+    # A part of an archive knows its last checkpoint only after its log was read.
     yield LOG, map(frame_record, reader.records()) if reader.has_log else None
     if reader.end is not None:
         yield END, [encode(reader.end)]
+    yield MANIFEST, [_encode_json(_build_manifest(reader, head))]
+
+    for digest in sorted(models):
+        model = reader.model(digest)
+        if model is not None and compute_model_digest(model, reader.genesis.model.chunk_size) != digest:
+            raise DataError(f"The model {digest.hex()[:12]} in {reader.name} is damaged; remove it and try again.")
+        yield get_model_entry(digest), None if model is None else [encode_model(model)]
+
+    yield from _read_update_entries(reader, updates, payload_reader)
+    yield TESTS, [_encode_json({str(height): values for height, values in reader.tests().items()})]
+
+
+def _build_manifest(reader: ChainReader, head: Block | None) -> dict[str, object]:
     manifest: dict[str, object] = {
         **describe_format(FORMAT),
         "chain": get_chain_id(reader.genesis).hex(),
@@ -170,41 +229,41 @@ def _read_entries(
         manifest["has_log"] = False
     if reader.lost:
         manifest["lost"] = [reader.lost[0], reader.lost[-1]]
-    yield MANIFEST, [_encode_json(manifest)]
-    for digest in sorted(models):
-        model = reader.model(digest)
-        if model is not None and compute_model_digest(model, reader.genesis.model.chunk_size) != digest:
-            raise DataError(f"The model {digest.hex()[:12]} in {reader.name} is damaged; remove it and try again.")
-        yield get_model_entry(digest), None if model is None else [encode_model(model)]
+    return manifest
+
+
+def _read_update_entries(
+    reader: ChainReader, updates: Iterable[bytes], payload_reader: PayloadReader | None
+) -> Iterator[tuple[str, Pieces | None]]:
+    """Yield the entry of each payload, and then that of their secrets if there is a ``payload_reader``."""
     secrets = {}
-    is_stored = False
+    has_payloads = False
     for update in updates:
         payload = reader.payload(update)
         yield get_payload_entry(update), None if payload is None else encode_payload(payload)
         if payload_reader is not None and payload is not None:
-            is_stored = True
+            has_payloads = True
             with suppress(NotFoundError):  # faulty, or erased
                 secrets[update.hex()] = payload_reader.find_secret(payload).hex()
-    if is_stored and not secrets:
+
+    if has_payloads and not secrets:
         raise NotFoundError(
             f"None of the updates in {reader.name} can be read here, because there is no key and no secret for them; "
             "export the chain where a validator stores them."
         )
     if payload_reader is not None:
         yield SECRETS, [_encode_json(secrets)]
-    yield TESTS, [_encode_json({str(height): values for height, values in reader.tests().items()})]
 
 
 def _encode_json(data: object) -> bytes:
     return json.dumps(data, indent=2, sort_keys=True).encode() + b"\n"
 
 
-def _write_entry(target: zipfile.ZipFile, name: str, pieces: Pieces | None) -> None:
-    if pieces is None:
-        return
+def _write_entry(target: zipfile.ZipFile, name: str, pieces: Pieces) -> None:
     info = zipfile.ZipInfo(name, _EPOCH)
-    info.create_system = 3
+    info.create_system = 3  # Unix, on whichever system the file is written
     info.external_attr = 0o644 << 16
+
     with target.open(info, "w", force_zip64=True) as entry:
         for piece in pieces:
             entry.write(piece)

@@ -12,9 +12,14 @@ _MAX_BYTES = 1 << 28
 
 
 def load_genesis_file(path: Path, release: str | None = None) -> Genesis:
-    """Return the genesis in a file; see ``decode_genesis``. **Raises** DataError.
+    """Return the genesis in a file.
 
-    Symbolic links are followed, because Kubernetes mounts files as links.
+    Args:
+        path: The file. Symbolic links are followed, because Kubernetes mounts files as links.
+        release: The release that wrote the file, if known. The refusal of another version names it.
+
+    Raises:
+        DataError: The file is missing, unreadable or damaged.
     """
     sentence = "There is no usable genesis in {} ({}); use the genesis with which the chain started."
     try:
@@ -23,6 +28,7 @@ def load_genesis_file(path: Path, release: str | None = None) -> Genesis:
         raise DataError(sentence.format(path, error)) from error
     if data is None:
         raise DataError(sentence.format(path, "there is no such file"))
+
     try:
         return decode_genesis(data, str(path), release)
     except RemoteProtocolError as error:

@@ -28,8 +28,10 @@ from flobc.protocol.update_protection import get_protection
 class Influence(NamedTuple):
     """The most that some trainers can do together.
 
-    ``share`` is their part of the weight, from 0 to 1. ``step`` is the length of what they add to the round's mean, in
-    median lengths of an update (AGG-W10). It is None if no median of the same round bounds the updates.
+    Attributes:
+        share: Their part of the weight, from 0 to 1.
+        step: The length of what they add to the round's mean, in median lengths of an update (AGG-W10). It is None if
+            no median of the same round bounds the updates.
     """
 
     share: Fraction
@@ -44,33 +46,42 @@ def count_third(trainers: int) -> int:
 def compute_influence(params: ChainParams, trainers: Collection[bytes], count: int) -> Influence:
     """Return the most that any ``count`` of the trainers can do under the rule ``weighted_mean``.
 
-    ``count`` is from 1 to ``count_third(len(trainers))``.
+    Args:
+        params: The chain's params, with the agreed sizes.
+        trainers: The public keys of all trainers.
+        count: How many act together, from 1 to ``count_third(len(trainers))``.
 
-    >>> [round(float(value), 2) for value in compute_influence(ChainParams(), [bytes([i]) for i in range(10)], 1)]
-    [0.17, 0.33]
+    Examples:
+        >>> trainers = [bytes([i]) for i in range(10)]
+        >>> [round(float(value), 2) for value in compute_influence(ChainParams(), trainers, 1)]
+        [0.17, 0.33]
     """
     agreed = get_agreed_sizes(params.weights)
     if params.weights.weight_by == "equal":
         agreed = dict.fromkeys(trainers, 1)
-    largest = sorted((key for key in trainers if key in agreed), key=agreed.__getitem__, reverse=True)
-    sizes = [agreed[key] for key in largest]
-    by_size = compute_length_factors(params.weights)
-    lengths = [Fraction(by_size.get(key, PPM), PPM) for key in largest]
+    largest_first = sorted((key for key in trainers if key in agreed), key=agreed.__getitem__, reverse=True)
+    sizes = [agreed[key] for key in largest_first]
 
-    def find_most(gains: Sequence[Fraction]) -> Fraction:
+    def compute_bound(gains: Sequence[Fraction]) -> Fraction:
         by_weight_limit = count * Fraction(find_weight_limit(params.weights, len(trainers)), WEIGHT_ONE)
         is_unlimited = params.weights.weight_by == "claims"
-        by_sizes = Fraction(1) if is_unlimited else _find_most(sizes, gains, len(trainers), count)
+        by_sizes = Fraction(1) if is_unlimited else _compute_bound_by_sizes(sizes, gains, len(trainers), count)
         return min(by_sizes, by_weight_limit * max(gains, default=1))
 
-    factor = Fraction(params.aggregation.norm_factor_ppm, PPM)
+    share = compute_bound([Fraction(1)] * len(sizes))
+
+    norm_factor = Fraction(params.aggregation.norm_factor_ppm, PPM)
+    if not norm_factor or params.scoring.mode == "alone":
+        return Influence(share, step=None)
     if any(key in trainers for key in params.scoring.known_to_differ):
-        factor *= KNOWN_TO_DIFFER_FACTOR
-    is_bounded = factor and params.scoring.mode != "alone"
-    return Influence(find_most([Fraction(1)] * len(sizes)), factor * find_most(lengths) if is_bounded else None)
+        norm_factor *= KNOWN_TO_DIFFER_FACTOR
+
+    length_factors = compute_length_factors(params.weights)
+    lengths = [Fraction(length_factors.get(key, PPM), PPM) for key in largest_first]
+    return Influence(share, step=norm_factor * compute_bound(lengths))
 
 
-def _find_most(sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, count: int) -> Fraction:
+def _compute_bound_by_sizes(sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, count: int) -> Fraction:
     """Return the largest sum of weight times gain over ``count`` trainers. A trainer that only claims has the gain 1.
 
     ``sizes`` are the agreed ones in descending order, and ``gains`` belong to them.
@@ -80,15 +91,19 @@ def _find_most(sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, c
     at_limit = trainers // 2 + 1 - len(sizes)
     if not sizes:
         return Fraction(count, at_limit)
-    held = [Fraction(0), *accumulate(size * gain for size, gain in zip(sizes[:count], gains, strict=False))]
+
+    # Item i is what the i largest trainers with an agreed size gain together.
+    gain_of_largest = [Fraction(0), *accumulate(size * gain for size, gain in zip(sizes[:count], gains, strict=False))]
     total = sum(sizes)
-    most = held[-1] / total
+    bound = gain_of_largest[-1] / total
+
     # The result is monotonic in the liars' claims, so the worst is none, as above, or the limit.
     for liars in range(1, min(count, claiming) + 1):
         claimed = liars * sizes[-1]
         all_claimed = max(liars, at_limit) * sizes[-1]
-        most = max(most, (held[min(count - liars, len(sizes))] + claimed) / (total + all_claimed))
-    return most
+        agreed_gain = gain_of_largest[min(count - liars, len(sizes))]
+        bound = max(bound, (agreed_gain + claimed) / (total + all_claimed))
+    return bound
 
 
 def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
@@ -101,13 +116,16 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
         return "not known, because the aggregation rule changes the weights"
     if params.sync.draws_samples:
         return "not known, because it depends on the trainers that a round draws"
-    third = count_third(len(trainers))
-    groups = {"one trainer": 1} | ({f"any {third} together": third} if third > 1 else {})
-    found = {name: compute_influence(params, trainers, count) for name, count in groups.items()}
-    is_bounded = found["one trainer"].step is not None
-    if found["one trainer"].share == 1 and not is_bounded:
+
+    of_one = compute_influence(params, trainers, 1)
+    is_bounded = of_one.step is not None
+    if of_one.share == 1 and not is_bounded:
         return "no limit"
-    clauses = [f"{name} at most {_show(influence)}" for name, influence in found.items()]
+
+    clauses = [f"one trainer at most {_show(of_one)}"]
+    third = count_third(len(trainers))
+    if third > 1:
+        clauses.append(f"any {third} together at most {_show(compute_influence(params, trainers, third))}")
     rest = "" if is_bounded else "; no fixed limit on the length of an update"
     return f"{', '.join(clauses)}, in a round with all trainers at equal trust{rest}"
 
@@ -115,8 +133,6 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
 def _show(influence: Influence) -> str:
     """Return the bounds rounded up, so that they stay true."""
     share = f"{ceil(100 * influence.share)}% of the weight"
-    return (
-        share
-        if influence.step is None
-        else f"{share} and a step of {ceil(100 * influence.step) / 100:g} median lengths"
-    )
+    if influence.step is None:
+        return share
+    return f"{share} and a step of {ceil(100 * influence.step) / 100:g} median lengths"

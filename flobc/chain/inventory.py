@@ -36,10 +36,16 @@ class Inventory:
 
 
 def build_inventory(present: Iterable[str], proven: Collection[str], parts: Mapping[str, str] = {}) -> Inventory:
-    """Return the inventory of the ``present`` files. ``parts`` says what is not proven of some files.
+    """Return which files are proven, and which are not.
 
-    >>> build_inventory(["genesis", "log", "notes"], {"genesis", "log"}, {"log": "its end"})
-    Inventory(proven=1, unchecked={'log': 'its end', 'notes': ''})
+    Args:
+        present: The paths of all files.
+        proven: The paths that a check has proven. They need not all be present.
+        parts: What is not proven of some files, in words, by path.
+
+    Examples:
+        >>> build_inventory(["genesis", "log", "notes"], {"genesis", "log"}, {"log": "its end"})
+        Inventory(proven=1, unchecked={'log': 'its end', 'notes': ''})
     """
     names = set(present)
     unchecked = dict.fromkeys(names.difference(proven), "") | dict(parts)
@@ -47,7 +53,7 @@ def build_inventory(present: Iterable[str], proven: Collection[str], parts: Mapp
 
 
 def list_files(folder: Path) -> Iterator[str]:
-    """Yield the path of everything below a folder but its readable folders. No link is followed."""
+    """Yield the path of everything below a folder, except its readable subfolders. No link is followed."""
     waiting = [""]
     while waiting:
         prefix = waiting.pop()
@@ -56,6 +62,7 @@ def list_files(folder: Path) -> Iterator[str]:
         except OSError:  # it may hold anything, so it is named itself
             yield prefix or "./"
             continue
+
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
                 waiting.append(f"{prefix}{entry.name}/")
@@ -64,9 +71,12 @@ def list_files(folder: Path) -> Iterator[str]:
 
 
 def require_regular_files(folder: Path) -> None:
-    """Check that a folder has no link, which leads to other files, and no pipe, which blocks. **Raises** DataError.
+    """Check that a folder has no link, which leads to other files, and no pipe, which blocks.
 
     Hidden files at the root are exempt. They belong to tools such as Git, and no check opens them.
+
+    Raises:
+        DataError: An entry is neither a regular file nor a readable folder.
     """
     for name in sorted(name for name in list_files(folder) if not name.startswith(".")):
         if (folder / name).is_symlink():

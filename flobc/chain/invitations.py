@@ -43,10 +43,20 @@ class Invited:
 def create_invitation(
     path: Path, state: ChainState, operator: Identity, max_joins: int, expires_height: int
 ) -> Invitation:
-    """Create a key pair, sign an invitation for it, and write the invitation and the secret key to ``path``.
+    """Create a key pair, sign an invitation for it, and write the invitation and the secret key to a file.
 
-    **Raises** UsageError if the chain does not use invitations, if ``operator`` is not the chain's operator, or if
-    ``path`` exists.
+    Args:
+        path: The file to create. Only its owner can read it.
+        state: The chain's newest certified state.
+        operator: The key pair of the chain's operator.
+        max_joins: How many trainers may join with this invitation.
+        expires_height: The height from which on it is no longer valid.
+
+    Returns:
+        The signed invitation, without the secret key.
+
+    Raises:
+        UsageError: The chain does not use invitations, ``operator`` is not its operator, or ``path`` exists.
     """
     admission = state.params.admission
     if admission.mode != "invite":
@@ -59,10 +69,12 @@ def create_invitation(
         raise UsageError(
             f"The operator of this chain is {expected}, not {short_id(operator.public_key)}; give the operator's key."
         )
+
     seed = secrets.token_bytes(SEED_BYTES)
     invite_key = Identity.from_seed(seed).public_key
     unsigned = Invitation(state.chain, operator.public_key, invite_key, max_joins, expires_height)
     invitation = sign(unsigned, operator)
+
     data = {"format": FORMAT, "version": VERSION, "invitation": encode(invitation).hex(), "secret": seed.hex()}
     create_private_file(path, "invitation", json.dumps(data, indent=2) + "\n")
     return invitation
@@ -71,7 +83,9 @@ def create_invitation(
 def load_invitation(path: Path, genesis: Genesis) -> Invited:
     """Load an invitation from a file. Error messages never quote the file, because its contents are secret.
 
-    **Raises** DataError if the file is missing or damaged, UsageError if the invitation is for another chain.
+    Raises:
+        DataError: The file is missing or damaged.
+        UsageError: The invitation is for another chain.
     """
     try:
         text = read_regular(path, _MAX_BYTES)
@@ -79,12 +93,14 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
         raise DataError(f"Cannot read the invitation {path}: {error.strerror}; check its permissions.") from error
     if text is None:
         raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc ops member invite")
+
     try:
         invited = _read_invited(text)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError):
         raise DataError(
             f"The file {path} is not an invitation, or is damaged; ask the operator for a new copy."
         ) from None
+
     invitation = invited.invitation
     if invitation.chain != get_chain_id(genesis):
         raise UsageError(
@@ -98,6 +114,7 @@ def _read_invited(text: bytes) -> Invited:
     data = json.loads(text)
     if (data["format"], data["version"]) != (FORMAT, VERSION):
         raise ValueError
+
     invitation = decode(Invitation, bytes.fromhex(data["invitation"]))
     secret = Identity.from_seed(bytes.fromhex(data["secret"]))
     if secret.public_key != invitation.invite_key or not verify_message(invitation):
@@ -118,8 +135,17 @@ def build_join(genesis: Genesis, trainer: Identity, name: str, invited: Invited 
 def find_join(genesis: Genesis, trainer: Identity, name: str, invitation: Path | None) -> Join | None:
     """Return a trainer's request to join, or None if the genesis already contains the trainer.
 
-    Only the chain's state tells whether it will be granted (``find_join_refusal``). **Raises** like
-    ``load_invitation``.
+    Only the chain's state tells whether the request will be granted (``find_join_refusal``).
+
+    Args:
+        genesis: The genesis of the chain to join.
+        trainer: The key pair that signs the request.
+        name: The name that the trainer asks for.
+        invitation: The file of an invitation, if the trainer has one.
+
+    Raises:
+        DataError: That file is missing or damaged.
+        UsageError: The invitation is for another chain.
     """
     if trainer.public_key in genesis.trainers:
         return None
@@ -135,6 +161,7 @@ def find_join_refusal(state: ChainState, join: Join) -> str | None:
     invitation = join.invitation
     admission = state.params.admission
     name = short_id(join.trainer)
+
     if join.trainer in state.validators:
         return f"the key {name} is a validator of this chain; a trainer needs its own key."
     if join.trainer in core.removed:
@@ -146,10 +173,13 @@ def find_join_refusal(state: ChainState, join: Join) -> str | None:
             f"the key {name} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
             "validators to add this one (flobc ops reconfigure --help)."
         )
-    if (trainers := len(core.trainers) + state.unseen_trainers) >= admission.max_trainers:
+
+    trainers = len(core.trainers) + state.unseen_trainers
+    if trainers >= admission.max_trainers:
         return f"the chain has {trainers} trainers, which is its maximum."
     if admission.mode == "open":
         return None
+
     if invitation is None or invitation.operator != admission.operator:
         return f"the key {name} needs an invitation of the chain's operator (flobc ops member invite); give its file."
     if core.height >= invitation.expires_height:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import math
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,8 +44,19 @@ ROLES = ("ledger", "validator", "trainer", "explorer")
 class SystemPlan:
     """The services of a system and their addresses. The addresses stay the same after a restart.
 
-    ``rounds``: the height at which training ends; 0 means never. ``slowdowns``: the slow trainers of an experiment,
-    as ``FACTOR@SHARE``.
+    Attributes:
+        kafka: The broker as HOST:PORT.
+        redis: The address of the Redis server.
+        ledgers: The address of each ledger.
+        validators: The address of each validator.
+        trainers: The number of trainers.
+        trainers_per_process: How many of them share one process.
+        explorer: The explorer's address; empty if there is none.
+        traces: Whether the services record traces.
+        keeps_updates: Whether updates stay stored after their round.
+        keep_blocks: How many of the newest blocks the ledgers keep; 0 means all.
+        rounds: The height at which training ends; 0 means never.
+        slowdowns: The slow trainers of an experiment, as ``FACTOR@SHARE``.
     """
 
     kafka: str
@@ -62,9 +74,12 @@ class SystemPlan:
 
     def list_nodes(self) -> list[tuple[str, int]]:
         """Return role and index of every process, in the order of starting."""
-        processes = -(-self.trainers // self.trainers_per_process)
-        counts = {"ledger": len(self.ledgers), "validator": len(self.validators), "trainer": processes}
-        counts["explorer"] = int(bool(self.explorer))
+        counts = {
+            "ledger": len(self.ledgers),
+            "validator": len(self.validators),
+            "trainer": math.ceil(self.trainers / self.trainers_per_process),
+            "explorer": 1 if self.explorer else 0,
+        }
         return [(role, index) for role in ROLES for index in range(counts[role])]
 
     def list_trainers(self, process: int) -> range:
@@ -85,10 +100,15 @@ def save_plan(root: Path, plan: SystemPlan) -> None:
 
 
 def load_plan(root: Path) -> SystemPlan:
-    """Return a system's plan. **Raises** DataError if no system was started in ``root`` or the file is damaged."""
+    """Return a system's plan.
+
+    Raises:
+        DataError: No system was started in ``root``, or the file is damaged.
+    """
     from pydantic import TypeAdapter, ValidationError  # noqa: PLC0415 - takes 0.1 s, and few commands read a plan
 
     read_release(root)  # a later format may have another plan
+
     try:
         plan = TypeAdapter(SystemPlan).validate_json((root / MARKER).read_bytes())
         if plan.trainers_per_process < 1:
@@ -112,9 +132,9 @@ def get_process(root: Path, role: str, index: int) -> DetachedProcess:
 
 
 def load_validator_keys(root: Path) -> list[Identity]:
-    """Return a validator's signing key, which reads the encrypted updates from before its first reading key.
+    """Return one validator's signing key, which reads the encrypted updates from before its first reading key.
 
-    Return nothing if there is none that this user may read, because only ``verify --full`` needs it.
+    The list is empty if this user may read no such key. That is no error, because only ``verify --full`` needs it.
     """
     for path in sorted((root / "nodes").glob("validator-*/key")):
         with suppress(DataError):
@@ -128,17 +148,28 @@ def open_secrets(root: Path, genesis: Genesis) -> StoredSecrets:
 
 
 def save_best(root: Path, best: BestModel, model: Vector | None) -> None:
-    """Replace the stored best model, (D,), and its headers. Without ``model``, an earlier copy of it stays."""
+    """Replace the stored best model and its headers.
+
+    Args:
+        root: The system's directory.
+        best: The headers that prove the model's metrics.
+        model: The model, of shape (D,). If it is None, an earlier copy of this model stays.
+    """
     (root / _BEST_MODELS).mkdir(parents=True, exist_ok=True)
     models = FileModels(root / _BEST_MODELS)
     if model is not None:
         models.put(best.block.header.model, model)
+
     write_atomically(root / _BEST_HEADERS, [encode(best)])
     models.keep_only(frozenset({best.block.header.model}))
 
 
 def load_best(root: Path) -> BestModel | None:
-    """Return the unchecked headers of the model that was best at the last ``flobc down``. **Raises** DataError."""
+    """Return the unchecked headers of the model that was best at the last ``flobc down``.
+
+    Raises:
+        DataError: The file is damaged.
+    """
     data = read_regular(root / _BEST_HEADERS, _MAX_HEADERS_BYTES)
     try:
         return None if data is None else decode(BestModel, data)
@@ -147,9 +178,11 @@ def load_best(root: Path) -> BestModel | None:
 
 
 def find_model(root: Path, digest: bytes) -> Vector | None:
-    """Return the first model, the best one or one that a validator has stored, or None. **Shapes**: (D,)."""
-    for folder in (root / "initial", root / _BEST_MODELS, *sorted(root.glob("nodes/validator-*/models"))):
-        if (model := FileModels(folder).get(digest)) is not None:
+    """Return the first model, the best one or one that a validator has stored, of shape (D,), or None."""
+    folders = [root / "initial", root / _BEST_MODELS, *sorted(root.glob("nodes/validator-*/models"))]
+    for folder in folders:
+        model = FileModels(folder).get(digest)
+        if model is not None:
             return model
     return None
 
@@ -157,20 +190,29 @@ def find_model(root: Path, digest: bytes) -> Vector | None:
 def find_payload(root: Path, update: bytes) -> Payload | None:
     """Return a payload that a validator has stored, or None."""
     for folder in sorted(root.glob("nodes/validator-*/payloads")):
-        if (payload := FilePayloads(folder).get(update)) is not None:
+        payload = FilePayloads(folder).get(update)
+        if payload is not None:
             return payload
     return None
 
 
 def find_sealed_height(root: Path, chain: bytes) -> int:
-    """Return the greatest height of a chain that a validator has sealed, or 0. **Raises** DataError."""
+    """Return the greatest height of a chain that a validator has sealed, or 0.
+
+    Raises:
+        DataError: The file of a seal is damaged.
+    """
     paths = root.glob("nodes/validator-*/seals/*.seal")
     seals = (FileSeals(path.parent).load(bytes.fromhex(path.stem)) for path in paths)
     return max((seal.height for seal in seals if seal is not None and seal.chain == chain), default=0)
 
 
 def require_more_blocks(root: Path, chain: bytes) -> None:
-    """Check that the system's training has not ended, because only a block changes a chain. **Raises** UsageError."""
+    """Check that the system's training has not ended, because only a block changes a chain.
+
+    Raises:
+        UsageError: The system has reached its last round.
+    """
     height = find_sealed_height(root, chain)
     if 0 < load_plan(root).rounds <= height:
         raise UsageError(

@@ -35,12 +35,19 @@ def parse_ledgers(location: str) -> tuple[str, ...]:
 
 
 def open_location(location: str, find_tls: FindTls) -> ChainReader:
-    """Open the chain in a directory, in an export or at ledgers. **Raises** UsageError, DataError, TransientError."""
+    """Open the chain in a directory, in an export or at ledgers.
+
+    Raises:
+        UsageError: The location is an archive, or a TLS file cannot be read.
+        DataError: There is no chain, or its genesis is damaged.
+        TransientError: No ledger answers.
+    """
     addresses = parse_ledgers(location)
     if addresses:
         from flobc.chain.readers.remote_ledgers import LedgerReader  # noqa: PLC0415 - loads the clients of servers
 
         return LedgerReader(addresses, find_tls())
+
     path = expand_path(location)
     if path.is_dir() and any(path.glob("*.flobc.zip")):
         raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
@@ -53,36 +60,56 @@ def open_segments(
     key_file: Path | None = None,
     secrets: Path | None = None,
 ) -> tuple[ChainReader, list[Segment]]:
-    """Return a reader whose genesis is the chain's, and the segments at all locations, which may also be archives.
+    """Find the segments of one chain at several locations.
 
-    A location can also be a function that opens it.
     All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
-    ``key_file`` and ``secrets`` are those of ``load_decryption_keys``. **Raises** like ``open_location``.
+
+    Args:
+        locations: Directories, exports, archives or ledgers. A location can also be a function that opens it.
+        find_tls: Called if a location names ledgers.
+        key_file: The user's ``--key``; see ``load_decryption_keys``.
+        secrets: The user's ``--secrets``; see ``load_decryption_keys``.
+
+    Returns:
+        A reader whose genesis is the chain's, and all segments.
+
+    Raises:
+        UsageError: An archive is empty, or the key does not belong to the chain.
+        DataError: A location has no chain, or its genesis is damaged.
+        TransientError: A server does not answer.
     """
     segments: list[Segment] = []
-    beside: ChainReader | None = None
+    key_source: ChainReader | None = None
     for location in locations:
-        if callable(location) or not is_archive(location):
-            open_reader = location if callable(location) else partial(open_location, location, find_tls)
-            segment, probed = _probe(open_reader, is_alone=len(locations) == 1)
-            segments.append(dataclasses.replace(segment, others=() if callable(location) else _list_system(location)))
-            beside = beside if beside is not None and beside.keys else probed
+        if isinstance(location, str) and is_archive(location):
+            segments += _list_archive(location)
             continue
-        store = open_object_store(location if location.startswith(BUCKET) else str(expand_path(location)))
-        parts = list_parts(store)
-        if not parts:
-            raise UsageError(f"There is no archive in {location} yet; write one with: flobc chain archive")
-        segments += [dataclasses.replace(parts[0], others=list_other_files(store)), *parts[1:]]
+
+        open_reader = location if callable(location) else partial(open_location, location, find_tls)
+        segment, probed = _probe(open_reader, is_alone=len(locations) == 1)
+        others = () if callable(location) else _list_system(location)
+        segments.append(dataclasses.replace(segment, others=others))
+        if key_source is None or not key_source.keys:
+            key_source = probed
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
         reader = load_decryption_keys(open_segment(), key_file, secrets)
-        if beside is not None and not reader.keys and secrets is None:
-            reader.keys = beside.keys
-            reader.secrets = reader.secrets or beside.secrets
+        if key_source is not None and not reader.keys and secrets is None:
+            reader.keys = key_source.keys
+            reader.secrets = reader.secrets or key_source.secrets
         return reader
 
     segments = [dataclasses.replace(segment, open=partial(open_readable, segment.open)) for segment in segments]
     return segments[0].open(), segments
+
+
+def _list_archive(location: str) -> list[Segment]:
+    """Return the parts of an archive. The first one also names the files beside them."""
+    store = open_object_store(location if location.startswith(BUCKET) else str(expand_path(location)))
+    parts = list_parts(store)
+    if not parts:
+        raise UsageError(f"There is no archive in {location} yet; write one with: flobc chain archive")
+    return [dataclasses.replace(parts[0], others=list_other_files(store)), *parts[1:]]
 
 
 def _list_system(location: str) -> tuple[str, ...]:

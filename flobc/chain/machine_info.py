@@ -20,31 +20,34 @@ _CPU_INFO = Path("/proc/cpuinfo")
 
 
 def describe_machine() -> str:
-    """Return a description of this machine: processor, number of cores, system, and versions of what computes."""
+    """Return a description of this machine: processor, number of cores, system, and versions of numeric libraries."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 0
-    installed = {name: find_version(name) for name in _PACKAGES + _PACKAGES_OF_TASKS}
-    versions = ", ".join(
-        f"{name} {installed[name]}" for name in installed if name in _PACKAGES or installed[name] != _MISSING
-    )
+
+    versions = []
+    for name in _PACKAGES + _PACKAGES_OF_TASKS:
+        version = find_version(name)
+        if name in _PACKAGES or version != _MISSING:
+            versions.append(f"{name} {version}")
+
     return (
         f"{find_processor()}, {cores} cores, {platform.system()} {platform.machine()}, "
-        f"Python {platform.python_version()}, {versions}, FLoBC {__version__} (protocol {PROTOCOL_VERSION})"
+        f"Python {platform.python_version()}, {', '.join(versions)}, FLoBC {__version__} (protocol {PROTOCOL_VERSION})"
     )
 
 
 def find_processor() -> str:
     """Return the processor's name. On Linux it includes family and model, because results can differ between them."""
-    text = (read_regular(_CPU_INFO, _MAX_BYTES) or b"").decode(errors="replace") if _CPU_INFO.exists() else ""
+    data = read_regular(_CPU_INFO, _MAX_BYTES) if _CPU_INFO.exists() else None
     fields: dict[str, str] = {}
-    for line in text.splitlines():
+    for line in (data or b"").decode(errors="replace").splitlines():
         name, _, value = line.partition(":")
         fields.setdefault(name.strip(), value.strip())
+
     if "model name" not in fields:
         return platform.processor() or platform.machine()
-    family = (
-        f" (family {fields['cpu family']}, model {fields['model']})" if {"cpu family", "model"} <= set(fields) else ""
-    )
-    return fields["model name"] + family
+    if "cpu family" in fields and "model" in fields:
+        return f"{fields['model name']} (family {fields['cpu family']}, model {fields['model']})"
+    return fields["model name"]
 
 
 def find_version(package: str) -> str:

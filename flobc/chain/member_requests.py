@@ -20,7 +20,11 @@ RESEND_S = 1.0
 
 
 def send_request(updates: Topic, request: Request) -> None:
-    """Send a request on the updates topic, where validators read it. **Raises** TransientError."""
+    """Send a request on the updates topic, where validators read it.
+
+    Raises:
+        TransientError: Kafka does not acknowledge the request in time.
+    """
     try:
         updates.append(request.sender, encode_record(request)).result(ACKNOWLEDGED_S)
     except TimeoutError as error:
@@ -35,26 +39,40 @@ def send_requests(
     is_accepted: Callable[[ChainState, Request], bool],
     timeout_s: float,
 ) -> ChainState:
-    """Send requests on the updates topic until a certified state contains all of them, and return this state.
+    """Send requests again and again, until a certified state contains all of them.
 
-    **Raises** TransientError if Kafka or the ledger does not answer, or if the time runs out.
+    Args:
+        genesis: The trusted genesis, with which the ledger's answers are checked.
+        ledger: Where the newest state is read.
+        updates: The updates topic, where validators read requests.
+        requests: The signed requests.
+        is_accepted: Returns whether a state contains a request.
+        timeout_s: How long to try.
+
+    Returns:
+        The first state that was seen to contain all requests.
+
+    Raises:
+        TransientError: Kafka or the ledger does not answer, or the time runs out.
     """
-    until_s = time.monotonic() + timeout_s
+    deadline_s = time.monotonic() + timeout_s
     sent_s = -RESEND_S
     while True:
         state = read_certified_state(genesis, ledger)
-        left = [request for request in requests if not is_accepted(state, request)]
-        if not left:
+        pending = [request for request in requests if not is_accepted(state, request)]
+        if not pending:
             return state
+
         now_s = time.monotonic()
-        if now_s > until_s:
+        if now_s > deadline_s:
             raise TransientError(
-                f"The chain did not accept {len(left)} of {len(requests)} requests within {timeout_s:.0f} s (newest "
+                f"The chain did not accept {len(pending)} of {len(requests)} requests within {timeout_s:.0f} s (newest "
                 f"block: {state.height}). Check that it still makes blocks, and run the same command again.",
                 RESEND_S,
             )
+
         if now_s - sent_s >= RESEND_S:
-            for request in left:
+            for request in pending:
                 send_request(updates, request)
             sent_s = now_s
         time.sleep(POLL_S)

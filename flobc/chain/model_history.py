@@ -18,6 +18,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.errors import DataError, FlobcError, PayloadFault, TransientError
@@ -58,11 +59,35 @@ class _Path:
     entries: list[ModelEntry]
 
 
+class _ModelAt(NamedTuple):
+    """The digest of a block's model."""
+
+    height: int
+    model: bytes
+
+
+class _Prefetch(NamedTuple):
+    """A step that is fetched before a block names it."""
+
+    digest: bytes
+    step: Future[bytes | None]
+
+
 class ModelHistory:
-    """Stores and computes the newest models of a chain. ``validators`` has what the stores lack.
+    """Stores and computes the newest models of a chain.
 
     Any thread may call ``get`` and ``prefetch_step``. One thread at a time may call the other methods. All of them may
     raise TransientError.
+
+    Args:
+        genesis: The chain's genesis, which names the first model and the coding of steps.
+        stores: The ledger's stores. Other ledgers may share them.
+        validators: The source of what the stores lack.
+        on_fetch: Called with ``step`` or ``model`` and the size in bytes of everything that came from a validator.
+
+    Attributes:
+        interval: The number of blocks between two snapshots. ``make_room`` halves it.
+        longest_interval: The interval while the stores have room.
     """
 
     def __init__(
@@ -84,9 +109,9 @@ class ModelHistory:
         self.interval = self.longest_interval
 
         self._checked_first = False
-        self._compared = build_initial_state(genesis).head.certified_header
-        self._ready: tuple[int, bytes] | None = None
-        self._prefetched: tuple[bytes, Future[bytes | None]] | None = None
+        self._last_compared = build_initial_state(genesis).head.certified_header
+        self._computable: _ModelAt | None = None  # the newest model that is known to follow from the stores
+        self._prefetched: _Prefetch | None = None
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model, a moment or a residual (float32[D]) of one of the newest blocks, or None.
@@ -94,7 +119,8 @@ class ModelHistory:
         What the stores cannot give for the two newest blocks comes from the validators, such as their moments. So
         does the best model, if this ledger has missed its steps.
 
-        **Raises** DataError if the stores are damaged and no validator has the vector.
+        Raises:
+            DataError: The stores are damaged, and no validator has the vector.
         """
         try:
             vector = self._compute(digest)
@@ -107,6 +133,7 @@ class ModelHistory:
     def has_first(self) -> bool:
         """Store the first model if a validator has it. Return whether it is stored."""
         digest = self._genesis.initial_model
+        # Only the first check reads the model, which finds damage.
         is_stored = self._stores.models.has(digest) if self._checked_first else self._try_compute(digest) is not None
         self._checked_first = is_stored or self._fetch_vector(digest)
         return self._checked_first
@@ -116,10 +143,11 @@ class ModelHistory:
 
         The step stays in memory, and is stored only if a block names it.
         """
-        if self._prefetched is not None and not self._prefetched[1].done():
+        if self._prefetched is not None and not self._prefetched.step.done():
             return
+
         result: Future[bytes | None] = Future()
-        self._prefetched = (digest, result)
+        self._prefetched = _Prefetch(digest, result)
         trace = get_current_trace()
 
         def fetch() -> None:
@@ -135,6 +163,7 @@ class ModelHistory:
     def add(self, header: Header) -> None:
         """Store a block's entry, and its step if a validator has it."""
         self._stores.index.put(build_entry(header))  # first, so that other ledgers do not delete the step
+
         digest = header.model_step
         if digest is not None and not self._stores.steps.has(digest):
             try:
@@ -145,13 +174,16 @@ class ModelHistory:
             if step is None:
                 return
             self._stores.steps.put(digest, step)
-        if self._ready is not None and self._ready[0] + 1 == header.height:
-            is_complete = digest is not None or self._ready[1] == header.model
-            self._ready = (header.height, header.model) if is_complete else None
+
+        # The new model follows from the last computable one if there is a step, or if it has not changed.
+        if self._computable is not None and self._computable.height + 1 == header.height:
+            is_complete = digest is not None or self._computable.model == header.model
+            self._computable = _ModelAt(header.height, header.model) if is_complete else None
 
     def compare(self, block: CertifiedHeader) -> None:
-        """Store that the model of a new block's parent is the best one, if the block says so."""
-        parent, self._compared = self._compared, block
+        """Store the model of a new block's parent as the best one, if the block's metrics show that it is."""
+        parent = self._last_compared
+        self._last_compared = block
         if parent.header.height + 1 != block.header.height:
             stored = None
             with suppress(DataError):
@@ -159,6 +191,7 @@ class ModelHistory:
             if stored is None:
                 return
             parent = stored.certified_header
+
         known = self._stores.index.get_best()
         best = choose_best(known, parent, block)
         if best is not None and best is not known:
@@ -169,9 +202,10 @@ class ModelHistory:
 
         After a start or a gap, the model is really computed, so that damage is found.
         """
-        if self._ready != (header.height, header.model) and self._try_compute(header.model) is None:
+        wanted = _ModelAt(header.height, header.model)
+        if self._computable != wanted and self._try_compute(header.model) is None:
             self._require_fetched(header.model)
-        self._ready = (header.height, header.model)
+        self._computable = wanted
 
     def take_snapshot_if_due(self, header: Header) -> bool:
         """Store the newest block's model as a snapshot if the last one is old or lost. Return whether it did."""
@@ -182,6 +216,7 @@ class ModelHistory:
             if entries and entries[0].height < path.snapshot.height - self.interval:
                 self._drop_before(self._find_oldest_needed(entries, path.snapshot.height))
             return False
+
         self._store_snapshot(header)
         # With room for only one model, the new snapshot is all that stays.
         self._drop_before(header.height if path is None or self.interval == 1 else path.snapshot.height)
@@ -192,9 +227,11 @@ class ModelHistory:
 
         Nodes do not need them here. With them, a verifier can recompute the blocks after the snapshot.
         """
-        for digest in (
-            list_public_vectors(self._genesis.params, header)[1:] if self.interval == self.longest_interval else ()
-        ):
+        if self.interval != self.longest_interval:
+            return
+
+        _model, *optimizer_state = list_public_vectors(self._genesis.params, header)
+        for digest in optimizer_state:
             if not self._stores.models.has(digest):
                 self._fetch_vector(digest)
 
@@ -202,14 +239,18 @@ class ModelHistory:
         """Halve the interval, and keep only one snapshot of the newest model. The best model is the last to go."""
         best = self._stores.index.get_best() if self.interval > 1 else None
         self.interval = max(1, self.interval // 2)
+
         entries = self._stores.index.list_entries()
         newest = next((entry for entry in reversed(entries) if entry.height <= self._stores.blocks.height), self._first)
         kept = [newest.model] if best is None else [newest.model, best.block.header.model]
         computed = {digest: self._try_compute(digest) for digest in kept if not self._stores.models.has(digest)}
-        self._ready = None
+
+        # Delete first, because the store is full. The models to keep were computed while their steps existed.
+        self._computable = None
         self._stores.steps.keep_only(frozenset())
         self._stores.models.keep_only(frozenset({self._genesis.initial_model, *kept}))
         self._stores.index.drop(newest.height)
+
         for digest, model in computed.items():
             if model is not None:
                 self._stores.models.put(digest, model)
@@ -223,27 +264,32 @@ class ModelHistory:
         """Return the way from the nearest snapshot to the model at ``height``, or None if there is a gap."""
         by_height = {entry.height: entry for entry in (self._first, *entries)}
         later: list[ModelEntry] = []
-        while (entry := by_height.get(height - len(later))) is not None:
+        while height in by_height:
+            entry = by_height[height]
             if later and later[-1].step is None and later[-1].model != entry.model:
-                return None
+                return None  # the model changed, but no step leads to it
             if self._stores.models.has(entry.model):
                 return _Path(entry, later[::-1])
             if entry.step is not None and not self._stores.steps.has(entry.step):
                 return None
+
             later.append(entry)
+            height -= 1
         return None
 
     def _compute(self, digest: bytes) -> Vector | None:
-        """Return a stored vector, or a model from a snapshot and steps, or None. **Raises** DataError."""
+        """Return a stored vector, or a model from a snapshot and steps, or None. Damage raises DataError."""
         vector = self._stores.models.get(digest)
         if vector is not None:
             return vector
+
         entries = self._stores.index.list_entries()
         height = max((entry.height for entry in entries if entry.model == digest), default=None)
         path = None if height is None else self._find_path(entries, height)
         model = None if path is None else self._stores.models.get(path.snapshot.model)
         if path is None or model is None:
             return None
+
         out = None  # the snapshot itself belongs to its store
         for entry in path.entries:
             if entry.step is None:
@@ -255,6 +301,7 @@ class ModelHistory:
                 model = out = self._coding.apply(model, step, out)
             except PayloadFault as fault:
                 raise DataError(f"The step of block {entry.height} is damaged ({fault}).") from fault
+
         if compute_model_digest(model, self._genesis.model.chunk_size) != digest:
             raise DataError(f"The steps after block {path.snapshot.height} do not give the model of block {height}.")
         return model
@@ -271,6 +318,7 @@ class ModelHistory:
         is_recent = any(digest in entry.vectors for entry in self._stores.index.list_entries()[-2:])
         best = self._stores.index.get_best()
         is_best = best is not None and best.block.header.model == digest
+
         try:
             return self._validators.get_model(digest) if is_recent or is_best else None
         except TransientError:
@@ -286,7 +334,9 @@ class ModelHistory:
 
     def _await_prefetched(self, digest: bytes) -> bytes | None:
         prefetched = self._prefetched
-        return prefetched[1].result() if prefetched is not None and prefetched[0] == digest else None
+        if prefetched is None or prefetched.digest != digest:
+            return None
+        return prefetched.step.result()
 
     def _fetch_step(self, digest: bytes) -> bytes | None:
         step = self._validators.get_step(digest, self._coding.size_bytes)
@@ -310,6 +360,7 @@ class ModelHistory:
         best = self._stores.index.get_best()
         if best is None:
             return set()
+
         digest = best.block.header.model
         if best.height < first and self.interval > 1 and not self._stores.models.has(digest):
             model = self._try_compute(digest)
@@ -320,6 +371,7 @@ class ModelHistory:
     def _drop_before(self, height: int) -> None:
         kept = self._keep_best(height)
         self._stores.index.drop(height)
+
         entries = self._stores.index.list_entries()
         vectors = {digest for entry in (self._first, *entries) for digest in entry.vectors}
         self._stores.models.keep_only(frozenset(vectors | kept))

@@ -32,11 +32,19 @@ from flobc.protocol.roles.light_client import Certificate, LightClient
 
 
 def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:
-    """Return the stored model with this digest, or None if it is missing.
+    """Return a stored model after checking its digest.
 
-    ``height`` is the height of the model's block. Only error messages use it.
+    Args:
+        reader: Where the model is stored.
+        engine: The engine whose genesis describes the model.
+        digest: The model's digest.
+        height: The height of the model's block. Only error messages use it.
 
-    **Shapes**: (D,). **Raises** VerificationError if the stored data does not have this digest.
+    Returns:
+        A float32 vector of shape (D,), or None if the model is not stored.
+
+    Raises:
+        VerificationError: The stored data does not have this digest.
     """
     with damage_breaks(height, "AGG"):
         model = reader.model(digest)
@@ -48,12 +56,18 @@ def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height:
 class ModelReplay:
     """Recomputes the results of consecutive blocks: steps, models, the state of the server optimiser, and shares.
 
-    It needs memory for one model with its moments, and for the updates of one round. Recomputing starts after the block
-    ``parent``, by default after the genesis. The caller must have checked the blocks' certificates and bodies.
+    It needs memory for one model with its moments, and for the updates of one round. The caller must have checked the
+    blocks' certificates and bodies.
 
-    ``vectors`` has the model, the moments and the residual of the last block by digest, as far as they are in memory.
-    Others are read from the reader. ``lacks_base`` is set if the last block was skipped because one of them is missing.
-    ``proven_updates`` has the ids of the updates whose stored payload was found to be the certified one.
+    Args:
+        reader: Where payloads, and vectors that are not in memory, are read.
+        parent: The header after which recomputing starts. By default, it starts after the genesis.
+        vectors: The vectors of ``parent`` that the caller already has, by digest.
+
+    Attributes:
+        vectors: The model, the moments and the residual of the last block by digest, as far as they are in memory.
+        lacks_base: Whether the last block was skipped because one of its parent's vectors is missing.
+        proven_updates: The ids of the updates whose stored payload was found to be the certified one.
     """
 
     def __init__(
@@ -62,20 +76,26 @@ class ModelReplay:
         self._reader = reader
         self._engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
         self._parent = parent or build_initial_state(reader.genesis).head.header
-        self._params = (self._parent.next_configuration or reader.light_client.find_configuration(self._parent)).params
+        configuration = self._parent.next_configuration or reader.light_client.find_configuration(self._parent)
+        self._params = configuration.params
 
         self.vectors = dict(vectors or {})
         self.lacks_base = False
         self.proven_updates: list[bytes] = []
 
     def advance(self, block: Block) -> str | None:
-        """Recompute the result of the next block. Return None, or a text that names the missing data.
+        """Recompute the result of the next block.
 
-        **Raises** VerificationError if a payload differs from what its trainer signed, or if the recomputed result is
-        not the one in the block.
+        Returns:
+            None if the block was recomputed, or else a clause that names the missing data.
+
+        Raises:
+            VerificationError: A payload differs from what its trainer signed, or the recomputed result is not the one
+                in the block.
         """
         self.lacks_base = False
         missing = self._recompute(block)
+
         self._parent = block.header
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
@@ -89,19 +109,21 @@ class ModelReplay:
         if not inputs:
             _require_result(block, build_unchanged_result(parent, restart=restart))
             return None
+
         state = get_optimizer_state(self._params, parent, restart=restart)
-        for digest in (parent.model, *(() if state is None else state.vectors), *parent.rule_state):
+        optimizer_vectors = () if state is None else state.vectors
+        for digest in (parent.model, *optimizer_vectors, *parent.rule_state):
             if not self._load_vector(digest):
                 self.lacks_base = True
-                what = "model" if digest == parent.model else "state of the server optimiser"
-                what = "state of the aggregation rule" if digest in parent.rule_state else what
-                return f"the {what} of height {parent.height} is not stored"
+                return f"the {_name_vector(digest, parent)} of height {parent.height} is not stored"
+
         payloads: dict[bytes, Payload] = {}
         for item in inputs:
             payload = self._load_payload(block.height, item.update, item.header)
             if payload is None:
                 return f"the payload of update {item.update.hex()[:12]} is not stored"
             payloads[item.update] = payload
+
         sources = Sources(
             lambda update, _: self._engine.read(payloads[update]),
             self.vectors.__getitem__,
@@ -114,6 +136,7 @@ class ModelReplay:
             return str(error)
         except ProtocolError as error:
             raise VerificationError(block.height, error.rule, str(error)) from error
+
         _require_result(block, aggregated.result)
         self.vectors = aggregated.vectors
         return None
@@ -132,38 +155,58 @@ class ModelReplay:
             payload = self._reader.payload(update)
         if payload is None:
             return None
+
+        # The caller has checked the header in the block's body, so an equal one needs no check.
         name = update.hex()[:12]
-        is_known = payload.header == header  # the caller has checked the header in the body
-        if not is_known and compute_update_id(payload.header) != update:
-            update_id = compute_update_id(payload.header).hex()[:12]
-            raise VerificationError(
-                height, "ROUND-4", f"the payload stored as update {name} belongs to update {update_id}"
-            )
-        if not is_known and not verify_header(payload.header):
-            raise VerificationError(height, "WIRE-9", f"the signature stored with update {name} is not its trainer's")
+        has_certified_header = payload.header == header
+        if not has_certified_header:
+            _require_valid_header(height, update, payload.header)
+
         signed = Payload(header, payload.chunks)
         if not is_complete(signed):
             raise VerificationError(
                 height, "ROUND-4", f"the stored chunks of update {name} do not hash to the root that its trainer signed"
             )
-        if is_known:
+
+        if has_certified_header:
             self.proven_updates.append(update)
         return signed
 
 
+def _require_valid_header(height: int, update: bytes, stored: UpdateHeader) -> None:
+    """Check that the header which is stored with a payload is that of this update, and that its trainer signed it."""
+    name = update.hex()[:12]
+    actual = compute_update_id(stored)
+    if actual != update:
+        raise VerificationError(
+            height, "ROUND-4", f"the payload stored as update {name} belongs to update {actual.hex()[:12]}"
+        )
+    if not verify_header(stored):
+        raise VerificationError(height, "WIRE-9", f"the signature stored with update {name} is not its trainer's")
+
+
+def _name_vector(digest: bytes, header: Header) -> str:
+    """Return in words which of a header's vectors has this digest."""
+    if digest in header.rule_state:
+        return "state of the aggregation rule"
+    return "model" if digest == header.model else "state of the server optimiser"
+
+
 def _require_result(block: Block, actual: RoundResult) -> None:
-    """Check that a block states the recomputed result. **Raises** VerificationError."""
+    """Check that a block states the recomputed result."""
     stated = block.result
     if actual.model != stated.model:
         reason = f"the payloads give model {actual.model.hex()[:12]}, but the header names {stated.model.hex()[:12]}"
         raise VerificationError(block.height, "AGG", reason)
     if actual.model_step != stated.model_step:
         raise VerificationError(block.height, "AGG-50", "the payloads give another step than the header names")
+
     if actual.optimizer != stated.optimizer:
         reason = "the payloads give another state of the server optimiser than the header names"
         raise VerificationError(block.height, "AGG-44", reason)
     if actual.rule_state != stated.rule_state:
         raise VerificationError(block.height, "AGG-54", "the rule computes another state than the header names")
+
     if actual != stated:
         reason = "the payloads give another rule, other shares or other treatments than the block states"
         raise VerificationError(block.height, "AGG-32", reason)
@@ -179,9 +222,15 @@ def verify_update(
 ) -> bool:
     """Return whether a header contains a decision, and a quorum of the validators in force sealed the header.
 
-    If so, the decision proves whether the update was accepted, and which score and share it got. The header names the
-    model that includes the update. ``reconfigurations`` are those before the header, as in
-    ``LightClient.reconfigurations``; they are checked too.
+    If so, the decision proves whether the update was accepted, and which score and share it got.
+
+    Args:
+        genesis: The trusted genesis.
+        header: The header of the deciding block. It names the model that includes the update.
+        certificate: The seals of that header.
+        decision: The decision on the update.
+        proof: The Merkle path from the decision to the header's root of decisions.
+        reconfigurations: Those before the header, as in ``LightClient.reconfigurations``. They are checked too.
     """
     try:
         client = LightClient(genesis)
@@ -189,11 +238,16 @@ def verify_update(
         client.require_certified(header, certificate)
     except VerificationError:
         return False
+
     return verify_inclusion(encode(decision), proof.index, header.num_decisions, proof.path, header.decisions_root)
 
 
 def build_update_proof(reader: ChainReader, update: bytes) -> UpdateProof:
-    """Return the proof of the decision on an update. **Raises** DataError if no stored block decided the update."""
+    """Return the proof of the decision on an update.
+
+    Raises:
+        DataError: No stored block decided the update.
+    """
     for height in range(reader.height, 0, -1):
         block = reader.block(height)
         if block is None:

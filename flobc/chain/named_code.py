@@ -19,7 +19,6 @@ from pathlib import Path
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.config.attack_notation import split_share
 from flobc.config.directories import get_state_home
-from flobc.config.run_parameters import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.learning.user_code.plugins import ATTACK_GROUP, is_plugin, load_own_rules, require_rules
 from flobc.learning.user_code.task_names import is_shipped
@@ -34,7 +33,11 @@ _marked: set[Path] = set()
 
 
 def mark_own(root: Path) -> None:
-    """Remember that this user has named all code of the run or system in ``root``. **Raises** DataError."""
+    """Remember that this user has named all code of the run or system in ``root``.
+
+    Raises:
+        DataError: The directory's genesis or settings are damaged.
+    """
     mark = _get_mark(root)
     _marked.add(mark)
     try:
@@ -45,7 +48,11 @@ def mark_own(root: Path) -> None:
 
 
 def is_own(root: Path | None) -> bool:
-    """Return whether this user has created or continued the run or system at this path. **Raises** DataError."""
+    """Return whether this user has created or continued the run or system at this path.
+
+    Raises:
+        DataError: The directory's genesis or settings are damaged.
+    """
     if root is None or not is_run_directory(root):
         return False
     mark = _get_mark(root)
@@ -53,7 +60,16 @@ def is_own(root: Path | None) -> bool:
 
 
 def require_named_task(genesis: Genesis, root: Path | None, named: str | None) -> None:
-    """Check that a chain's task may be imported. ``named`` is the user's ``--task``. **Raises** UsageError."""
+    """Check that a chain's task may be imported.
+
+    Args:
+        genesis: The genesis that names the task.
+        root: The chain's directory, if it has one.
+        named: The user's ``--task``, if given.
+
+    Raises:
+        UsageError: The user named another task, or named none although the task is neither shipped nor the user's own.
+    """
     if named not in (None, genesis.task):
         raise UsageError(f"The chain's task is {genesis.task!r}, not {named!r}; correct --task, or leave it out.")
     if not (named or is_shipped(genesis.task) or is_own(root)):
@@ -63,27 +79,41 @@ def require_named_task(genesis: Genesis, root: Path | None, named: str | None) -
 def allow_stored_code(
     root: Path, task: str | None = None, attacks: Sequence[str] = (), *, is_object: bool = False
 ) -> None:
-    """Check that the run or system in ``root`` may continue, and load its rules.
+    """Check that a run or system may continue, and load its rules, which are named as for any chain (CHAIN-33).
 
-    ``task`` and ``attacks`` are those that the user has named now, and ``is_object`` says that this task is a Python
-    object. Rules are named as for any chain (CHAIN-33). **Raises** UsageError, DataError.
+    Args:
+        root: The directory of the run or system.
+        task: The task that the user has named now.
+        attacks: The attacks that the user has named now.
+        is_object: Whether that task is a Python object.
+
+    Raises:
+        UsageError: The directory names code that the user has not named.
+        DataError: Its genesis or settings are damaged.
     """
     genesis = load_genesis(root)
     if is_own(root):
         load_own_rules(genesis.params)
         return
-    named = {("--task", task), *(("--attack", attack) for attack in attacks)}
-    if others := [item for item in _list_code(genesis, load_settings(root, genesis.params)) if item not in named]:
-        raise UsageError(_ask_for(others))
+
+    named = {("--task", task)} | {("--attack", attack) for attack in attacks}
+    unnamed = [option for option in _list_code(root, genesis) if option not in named]
+    if unnamed:
+        raise UsageError(_ask_for(unnamed))
+
     require_rules(genesis.params)
     if is_object or not is_shipped(genesis.task):
         _require_named_states(root)
 
 
 def require_startable(root: Path) -> None:
-    """Check that the services of a system may start, which import all code that it names. **Raises** UsageError."""
+    """Check that the services of a system may start, which import all code that it names.
+
+    Raises:
+        UsageError: The system names code, and is not the user's own.
+    """
     genesis = load_genesis(root)
-    has_code = _list_code(genesis, load_settings(root, genesis.params)) or list_plugin_rules(genesis.params)
+    has_code = _list_code(root, genesis) or list_plugin_rules(genesis.params)
     if has_code and not is_own(root):
         raise UsageError(
             f"The system in {root} names code, but {get_state_home()} does not list it as yours; make that folder "
@@ -92,26 +122,29 @@ def require_startable(root: Path) -> None:
 
 
 def _require_named_states(root: Path) -> None:
-    """A user's task may keep a trainer's state with pickle, and so run what the file says."""
+    """Check that the user trusts the trainers' states, because a task may load them with pickle, which runs code."""
     folders = (root / "local", *root.glob("nodes/*/local"))
+    has_states = any(any(folder.glob("*")) for folder in folders)
     allowed = os.environ.get(STATES_VARIABLE)
-    if any(any(folder.glob("*")) for folder in folders) and not (allowed and Path(allowed).resolve() == root.resolve()):
+    if has_states and not (allowed and Path(allowed).resolve() == root.resolve()):
         raise UsageError(
             f"You did not create {root} at this path, and its trainers' states can run code when they are loaded; if "
             f"you trust their author, set {STATES_VARIABLE}={shlex.quote(str(root))}"
         )
 
 
-def _list_code(genesis: Genesis, settings: ResolvedSettings) -> list[tuple[str, str]]:
+def _list_code(root: Path, genesis: Genesis) -> list[tuple[str, str]]:
     """Return the options that name a directory's tasks and attacks, as far as these are not shipped."""
-    tasks = [name for name in sorted({genesis.task, settings.task}) if not is_shipped(name)]
-    attacks = [text for text in settings.attacks if is_plugin(split_share(text).attack, ATTACK_GROUP)]
-    return [*(("--task", name) for name in tasks), *(("--attack", text) for text in attacks)]
+    settings = load_settings(root, genesis.params)
+    tasks = [("--task", name) for name in sorted({genesis.task, settings.task}) if not is_shipped(name)]
+    attacks = [("--attack", text) for text in settings.attacks if is_plugin(split_share(text).attack, ATTACK_GROUP)]
+    return tasks + attacks
 
 
 def _get_mark(root: Path) -> Path:
+    """Return the file in the user's home whose existence says that this directory is the user's own."""
     genesis = load_genesis(root)
-    facts = (str(root.resolve()), get_chain_id(genesis).hex(), _list_code(genesis, load_settings(root, genesis.params)))
+    facts = (str(root.resolve()), get_chain_id(genesis).hex(), _list_code(root, genesis))
     return get_state_home() / "own" / hashlib.sha256(json.dumps(facts).encode()).hexdigest()
 
 

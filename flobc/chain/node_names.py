@@ -37,7 +37,8 @@ def _read_later_names(reader: ChainReader) -> dict[bytes, str]:
         return {}
 
     reader.light_client.require_certified(header, block.certificate)
-    if (stored := reader.state(header.state)) is not None:
+    stored = reader.state(header.state)
+    if stored is not None:
         return decode_state(stored, header.state).names
     if not is_reconfigured and _has_no_join(reader):  # this saves a replay
         return {}

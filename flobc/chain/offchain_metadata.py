@@ -31,39 +31,46 @@ def find_last_height(path: Path) -> int | None:
 def find_annotations(path: Path) -> Annotations:
     """Return what a run's or system's directory says about its chain; nothing for other paths.
 
-    Its names are only those of the genesis. **Raises** DataError.
+    Its names are only those of the genesis.
+
+    Raises:
+        DataError: A file of the directory is damaged.
     """
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
+
     genesis = load_genesis(path)
     settings = load_settings(path, genesis.params)
     sites = load_sites(path)
     is_system = is_system_directory(path)
+
     site_names = [site.name for site in sites]
     try:
         attackers = name_attackers(settings.attacks, settings.trainers, site_names)
         slowdowns = choose_slowdowns(load_plan(path).slowdowns if is_system else (), settings.trainers, site_names)
     except UsageError:  # without the file of the sites, their names say nothing, but the chain can still be shown
-        attackers, slowdowns = {}, {}
+        attackers = {}
+        slowdowns = {}
 
     unusual = attackers.keys() | slowdowns.keys()
     if sites:
         keys = {index: site.trainer for index, site in enumerate(sites)}
     elif is_system:  # its keys are secret, but its genesis names the trainers by their numbers
-        by_name = {name: key for key, name in genesis.names.items()}
-        keys = {index: by_name[name] for index in unusual if (name := name_by_number("trainer", index)) in by_name}
+        keys_by_name = {name: key for key, name in genesis.names.items()}
+        names = {index: name_by_number("trainer", index) for index in unusual}
+        keys = {index: keys_by_name[name] for index, name in names.items() if name in keys_by_name}
     else:
         keys = {index: derive_identity(settings.seed, "trainer", index).public_key for index in unusual}
 
     attacks = {keys[index]: attack for index, attack in attackers.items() if index in keys}
     if not is_system:
-        return Annotations(genesis.names, attacks, find_last_height(path), path, sites=sites)
+        return Annotations(genesis.names, attacks, rounds=find_last_height(path), run=path, sites=sites)
 
     experiment = {
         genesis.names[keys[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))
         for index in sorted(unusual & keys.keys())
     }
-    return Annotations(genesis.names, attacks, find_last_height(path), sites=sites, experiment=experiment)
+    return Annotations(genesis.names, attacks, rounds=find_last_height(path), sites=sites, experiment=experiment)
 
 
 def _describe_behaviour(attack: str | None, slowdown: float | None) -> str:
@@ -81,12 +88,22 @@ def save_sites(root: Path, sites: Sequence[SiteNodes]) -> None:
 
 
 def load_sites(path: Path | None) -> tuple[SiteNodes, ...]:
-    """Return the sites in a run's or system's directory; none for other paths. **Raises** DataError."""
-    return load_sites_file(path / SITE_NODES) if path is not None and (path / SITE_NODES).exists() else ()
+    """Return the sites in a run's or system's directory; none for other paths.
+
+    Raises:
+        DataError: The file of the sites is damaged.
+    """
+    if path is None or not (path / SITE_NODES).exists():
+        return ()
+    return load_sites_file(path / SITE_NODES)
 
 
 def load_sites_file(path: Path) -> tuple[SiteNodes, ...]:
-    """Return the sites that ``save_sites`` wrote. **Raises** DataError if the file is missing or damaged."""
+    """Return the sites that ``save_sites`` wrote.
+
+    Raises:
+        DataError: The file is missing or damaged.
+    """
 
     def read(stored: Any) -> tuple[SiteNodes, ...]:
         return tuple(

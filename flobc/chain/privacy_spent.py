@@ -29,20 +29,24 @@ def read_spending(reader: ChainReader) -> dict[bytes, float]:
     Blocks are read from the newest one back, until each trainer of the genesis was found. For the others, the number
     with which the stored chain begins counts.
 
-    **Raises** VerificationError if the chain begins at a checkpoint that is not proved.
+    Raises:
+        VerificationError: The chain begins at a checkpoint that is not proved.
     """
     privacy = reader.genesis.params.privacy
     if not privacy.noise:
         return {}
+
     counts = _count_updates(reader.begin())
     missing = set(counts)
     for height in range(reader.height, reader.first - 1, -1):
         block = reader.block(height)
-        for header in () if block is None else block.body.headers:
+        headers = () if block is None else block.body.headers
+        for header in headers:
             counts[header.trainer] = max(counts.get(header.trainer, 0), header.updates)
             missing.discard(header.trainer)
         if not missing:
             break
+
     return {key: get_epsilon(privacy, updates) or 0.0 for key, updates in counts.items()}
 
 

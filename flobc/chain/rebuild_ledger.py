@@ -52,12 +52,18 @@ def read_recorded(reader: ChainReader) -> Iterator[Recorded]:
 
     Ledgers store blocks and states. For other sources, blocks and states are computed from the log.
 
-    **Raises** DataError if something is missing, VerificationError if a stored block differs from the log.
+    Raises:
+        DataError: A block, a state or a part of the log is missing.
+        VerificationError: A stored block differs from the log.
     """
     first = reader.block(reader.first) if reader.height else None
     if first is not None and reader.state(first.header.state) is not None:
         yield from _read_served(reader)
-        return
+    else:
+        yield from _read_replayed(reader)
+
+
+def _read_replayed(reader: ChainReader) -> Iterator[Recorded]:
     state = reader.begin()
     closed_state = encode(state.core)
     for step in fold_log(state, reader.records()):
@@ -67,6 +73,7 @@ def read_recorded(reader: ChainReader) -> Iterator[Recorded]:
                 f"The log lacks the blocks before block {state.height + 1}, because Kafka was lost. Rebuild from "
                 "another ledger, or start this ledger with an empty store, which then begins at that block."
             )
+
         block = step.committed
         if block is not None:
             stored = reader.block(block.height) if block.height <= reader.height else None
@@ -75,6 +82,7 @@ def read_recorded(reader: ChainReader) -> Iterator[Recorded]:
             yield Recorded(block, closed_state)
         if step.closed is not None:
             closed_state = encode(state.core)
+
     if state.height < reader.height:
         raise DataError(
             f"The log is incomplete: it ends at block {state.height}, but blocks up to {reader.height} are stored. "
@@ -87,6 +95,7 @@ def _read_served(reader: ChainReader) -> Iterator[Recorded]:
         block = reader.block(height)
         if block is None:
             raise VerificationError(height, "CHAIN-8", "the ledger has later blocks, but not this block")
+
         state = reader.state(block.header.state)
         if state is None:
             raise DataError(f"The ledger has no state of block {height}; rebuild from another ledger, or from the log.")
@@ -99,30 +108,40 @@ def open_rebuild_source(path: Path) -> ChainReader:
     If the source is a system, only its Kafka must be running. If the log lacks its beginning, a validator must run too,
     and only the newest blocks are restored.
 
-    **Raises** DataError if there is no chain, TransientError if Kafka is needed and does not answer.
+    Raises:
+        DataError: There is no chain.
+        TransientError: Kafka is needed and does not answer.
     """
-    if path.is_dir() and is_system_directory(path):
-        genesis = require_usable(load_genesis(path), str(path))
+    if not (path.is_dir() and is_system_directory(path)):
+        return open_chain(path)
 
-        plan = load_plan(path)
+    genesis = require_usable(load_genesis(path), str(path))
+    plan = load_plan(path)
 
-        def ask() -> Checkpoint | None:
-            with closing(BlobClient(plan.validators)) as peers:
-                return peers.get_checkpoint()
+    def fetch_checkpoint() -> Checkpoint | None:
+        with closing(BlobClient(plan.validators)) as peers:
+            return peers.get_checkpoint()
 
-        settings = KafkaSettings(plan.kafka, "rebuild")
-        best = load_best(path)
-        reader = open_kafka_log(settings, genesis, lambda digest: find_model(path, digest), ask)
-        reader.best = best
-        return reader
-    return open_chain(path)
+    return open_kafka_log(
+        KafkaSettings(plan.kafka, "rebuild"),
+        genesis,
+        fetch_model=lambda digest: find_model(path, digest),
+        fetch_checkpoint=fetch_checkpoint,
+        best=load_best(path),
+    )
 
 
 @dataclass(frozen=True)
 class RebuildReport:
     """The contents of a store after a rebuild.
 
-    ``written`` is the number of new blocks, and ``found`` is the number of blocks that were stored before.
+    Attributes:
+        chain: The chain id.
+        height: The height of the newest block.
+        head: The digest of its header.
+        written: The number of new blocks.
+        found: The number of blocks that were stored before.
+        models: The number of whole models that the rebuild wrote or found, without moments.
     """
 
     chain: bytes
@@ -134,15 +153,21 @@ class RebuildReport:
 
 
 def rebuild(reader: ChainReader, stores: LedgerStores, progress: Progress | None = None) -> RebuildReport:
-    """Write a chain into stores that are empty or contain the beginning of the same chain.
+    """Write a chain into a ledger's stores.
 
-    ``progress`` is called with (height done, total height).
+    Args:
+        reader: The source, which need not be trusted.
+        stores: Stores that are empty, or contain the beginning of the same chain.
+        progress: Called after each block with its height and the newest known height.
 
-    **Raises**
+    Returns:
+        What the stores contain now.
 
-    - UsageError if the store contains another chain, or a block that differs from the source's.
-    - VerificationError if the source is invalid, and DataError if a part of it is missing.
-    - TransientError if the source or the store is unreachable.
+    Raises:
+        UsageError: The store contains another chain, or a block that differs from the source's.
+        VerificationError: The source is invalid.
+        DataError: A part of the source is missing.
+        TransientError: The source or the store is unreachable.
     """
     return _Rebuild(reader, stores, progress).run()
 
@@ -160,7 +185,8 @@ class _Rebuild:
         self._progress = progress
         self._genesis: Genesis = reader.genesis
         self._light = LightClient(reader.genesis)
-        self._held = stores.blocks.height
+
+        self._stored_height = stores.blocks.height
         self._written = 0
         self._models: set[bytes] = set()
         self._moments: set[bytes] = set()
@@ -168,30 +194,22 @@ class _Rebuild:
     def run(self) -> RebuildReport:
         """Copy all blocks, states and models that the stores lack."""
         self._require_same_chain()
-        start = self._source.begin()
-        before = start.head
-        self._light.learn(start.reconfigurations)
-        if before.height:
-            self._light.jump(before.header, before.certificate)
-            if 0 < self._held < before.height:
-                raise UsageError(
-                    f"The store ends at block {self._held}, but the source begins at block {before.height + 1}. Use a "
-                    "source with the blocks between them, or run the same command with --wipe to delete the store."
-                )
-            self._stores.blocks.begin(before.header)
-            self._held = self._stores.blocks.height
+        before = self._begin()
         self._put_model(self._genesis.initial_model)
+
         best = read_pruned_best(self._source)
         newest = None
         for recorded in read_recorded(self._source):
             self._check(recorded)
             parent = before if newest is None else newest.block
             best = choose_best(best, parent.certified_header, recorded.block.certified_header)
+
             if newest is not None:
                 self._write(newest)
             newest = recorded
             if self._progress is not None:
                 self._progress(recorded.block.height, max(recorded.block.height, self._source.height))
+
         if self._source.checkpoint is not None:
             self._stores.checkpoints.put(self._source.checkpoint)
         if newest is not None:
@@ -199,15 +217,35 @@ class _Rebuild:
             self._write(newest)
         if best is not None:
             self._put_best(best)
-        head = self._light.head
+
+        height = self._light.head.height
         return RebuildReport(
-            get_chain_id(self._genesis),
-            head.height,
-            self._light.head_digest,
-            self._written,
-            head.height - self._source.first + 1 - self._written,
-            len(self._models - self._moments),
+            chain=get_chain_id(self._genesis),
+            height=height,
+            head=self._light.head_digest,
+            written=self._written,
+            found=height - self._source.first + 1 - self._written,
+            models=len(self._models - self._moments),
         )
+
+    def _begin(self) -> Block:
+        """Let the light client and the store begin where the source does. Return the block before its first one."""
+        start = self._source.begin()
+        before = start.head
+        self._light.learn(start.reconfigurations)
+        if not before.height:
+            return before
+
+        self._light.jump(before.header, before.certificate)
+        if 0 < self._stored_height < before.height:
+            raise UsageError(
+                f"The store ends at block {self._stored_height}, but the source begins at block {before.height + 1}. "
+                "Use a source with the blocks between them, or run the same command with --wipe to delete the store."
+            )
+
+        self._stores.blocks.begin(before.header)
+        self._stored_height = self._stores.blocks.height
+        return before
 
     def _put_best(self, best: BestModel) -> None:
         """Write the best model, unless the store knows a better one (CHAIN-35)."""
@@ -215,6 +253,7 @@ class _Rebuild:
         best = choose_best(known, best.block, best.child) or best
         if best != known:
             self._stores.index.put_best(best)
+
         if not self._put_model(best.block.header.model):
             logger.warning(
                 "The source does not have the best model, of height %d; to restore it, run the same command with "
@@ -230,6 +269,7 @@ class _Rebuild:
                 "All earlier blocks are written. Start a validator or ledger that has the model and run the same "
                 "command again."
             )
+
         for digest in list_public_vectors(self._genesis.params, header)[1:]:
             self._moments.add(digest)
             self._put_model(digest)
@@ -239,6 +279,7 @@ class _Rebuild:
         block = recorded.block
         self._light.accept(block.header, block.certificate)
         require_body(block)
+
         try:
             decode_state(recorded.state, block.header.state)
         except RemoteProtocolError as error:
@@ -248,18 +289,19 @@ class _Rebuild:
 
     def _write(self, recorded: Recorded) -> None:
         block = recorded.block
-        if block.height <= self._held:
+        if block.height <= self._stored_height:
             self._require_equal(block)
-            if not _is_held(lambda: self._stores.states.get(block.header.state)):
+            if not _is_stored(lambda: self._stores.states.get(block.header.state)):
                 self._stores.states.put(block.header.state, recorded.state)
             return
+
         self._stores.states.put(block.header.state, recorded.state)
-        if not self._stores.blocks.append(block):
-            self._held = self._stores.blocks.height  # a ledger may have written it in the meantime
+        if self._stores.blocks.append(block):
+            self._stored_height = block.height
+            self._written += 1
+        else:  # a ledger may have written it in the meantime
+            self._stored_height = self._stores.blocks.height
             self._require_equal(block)
-            return
-        self._held = block.height
-        self._written += 1
 
     def _require_equal(self, block: Block) -> None:
         try:
@@ -268,6 +310,7 @@ class _Rebuild:
             raise UsageError(
                 f"The store is damaged ({error}) Run the same command with --wipe to delete and rebuild it."
             ) from error
+
         if stored_block != block:
             raise UsageError(
                 f"Block {block.height} in the store differs from block {block.height} in the source, so one of them is "
@@ -276,7 +319,7 @@ class _Rebuild:
             )
 
     def _require_same_chain(self) -> None:
-        first = self._stores.blocks.get(self._stores.blocks.first) if self._held else None
+        first = self._stores.blocks.get(self._stores.blocks.first) if self._stored_height else None
         chain = get_chain_id(self._genesis)
         if first is not None and first.header.chain != chain:
             raise UsageError(
@@ -287,7 +330,8 @@ class _Rebuild:
         """Write a model unless the store has it. Return whether the store has it now."""
         if digest in self._models:
             return True
-        if not _is_held(lambda: self._stores.models.get(digest)):
+
+        if not _is_stored(lambda: self._stores.models.get(digest)):
             model = self._source.model(digest)
             if model is None:
                 return False
@@ -297,11 +341,12 @@ class _Rebuild:
                     "digest; use another source."
                 )
             self._stores.models.put(digest, model)
+
         self._models.add(digest)
         return True
 
 
-def _is_held(get: Callable[[], object]) -> bool:
+def _is_stored(get: Callable[[], object]) -> bool:
     """Return whether the store has an undamaged value. A damaged value counts as missing, so it is written again."""
     try:
         return get() is not None

@@ -42,15 +42,20 @@ from flobc.protocol.params import (
 ACKNOWLEDGED_S = 60.0
 POLL_S = 0.5
 
-Say = Callable[[str], None]
-
 
 @dataclass(frozen=True)
 class Changes:
-    """Validators and trainers to add and to remove, as public keys, and new agreed sizes; 0 ends an agreement.
+    """Changes to the members and the training of a chain. Nodes are given by public key.
 
-    ``training`` and ``known_to_differ`` replace the chain's, unless they are None. ``names`` needs the name of each
-    added node that was never a member, and may have those of any other keys.
+    Attributes:
+        add_validators: Nodes that become validators.
+        remove_validators: Validators that leave.
+        add_trainers: Nodes that are admitted as trainers.
+        remove_trainers: Trainers that leave.
+        sizes: New agreed numbers of examples; 0 ends an agreement.
+        training: The new training settings, or None to keep the chain's.
+        known_to_differ: All trainers whose data is known to differ, or None to keep the chain's.
+        names: The name of each added node that was never a member. Names of other keys are ignored.
     """
 
     add_validators: Collection[bytes] = ()
@@ -64,26 +69,27 @@ class Changes:
 
 
 def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan:
-    """Return the plan that makes these changes to the chain in ``state``, and gives it these params.
+    """Return the plan that makes these changes to a chain.
 
-    The agreed sizes and the trainers known to differ are the chain's with the changes, whichever ``params`` has.
+    Args:
+        state: The chain's newest certified state.
+        changes: What changes about members and training.
+        params: The new params. Their agreed sizes and trainers known to differ are replaced by the chain's, with the
+            changes.
 
-    **Raises** UsageError if a member to remove is none, if a member to add is one or has no name, or if the chain
-    could not run.
+    Raises:
+        UsageError: A node to remove is not a member, a node to add is one or has no name, or the chain could not run.
     """
-    members = {"validator": state.validators, "trainer": state.core.trainers}
-    for role, keys in (("validator", changes.add_validators), ("trainer", changes.add_trainers)):
-        for key in keys:
-            if key in members[role]:
-                raise UsageError(f"{key.hex()} is already a {role} of this chain, so it cannot be added; leave it out.")
-    for key in changes.remove_validators:
-        if key not in state.validators:
-            raise UsageError(f"{key.hex()} is not a validator of this chain, so it cannot be removed; check the key.")
+    _validate_members(state, changes)
     validators = {*state.validators, *changes.add_validators}.difference(changes.remove_validators)
+
     training = state.configuration.training
     if changes.training is not None and changes.training != decode_train_settings(training):
         training = encode_train_settings(changes.training, decode_budget(state.genesis.training))
-    params = _change_known_to_differ(state, changes, _change_sizes(state, changes, params))
+
+    params = _change_sizes(state, changes, params)
+    params = _change_known_to_differ(state, changes, params)
+
     plan = Plan(
         chain=state.chain,
         configured_at=state.configured_at,
@@ -92,14 +98,28 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
         removed=tuple(sorted(set(changes.remove_trainers))),
         names=_find_new_names(state, changes),
     )
+
     validate_plan(state, plan)
     if len(encode_record(Approve(state.chain, state.validators[0], 0, plan))) > MAX_RECORD_BYTES:
         raise UsageError("The plan names too many trainers for one record of the log; divide it into several plans.")
     return plan
 
 
+def _validate_members(state: ChainState, changes: Changes) -> None:
+    """Check that the nodes to add are not members yet, and that the validators to remove are."""
+    members = {"validator": state.validators, "trainer": state.core.trainers}
+    for role, keys in (("validator", changes.add_validators), ("trainer", changes.add_trainers)):
+        for key in keys:
+            if key in members[role]:
+                raise UsageError(f"{key.hex()} is already a {role} of this chain, so it cannot be added; leave it out.")
+
+    for key in changes.remove_validators:
+        if key not in state.validators:
+            raise UsageError(f"{key.hex()} is not a validator of this chain, so it cannot be removed; check the key.")
+
+
 def _find_new_names(state: ChainState, changes: Changes) -> dict[bytes, str]:
-    """Return the names of the added nodes that have none yet. **Raises** UsageError if one is missing."""
+    """Return the names of the added nodes that have none yet."""
     known = get_names(state.genesis, state.core)
     new = [key for key in (*changes.add_validators, *changes.add_trainers) if key not in known]
     for key in new:
@@ -114,7 +134,7 @@ def name_planned(state: ChainState, plan: Plan) -> dict[bytes, str]:
 
 
 def _change_sizes(state: ChainState, changes: Changes, params: ChainParams) -> ChainParams:
-    """Return the params with the agreed sizes after the changes. **Raises** UsageError if a size would be unused."""
+    """Return the params with the agreed sizes after the changes. A size that would have no effect is refused."""
     trainers = {*state.core.trainers, *changes.add_trainers}.difference(changes.remove_trainers)
     for key, size in changes.sizes.items():
         if size and key not in trainers:
@@ -124,17 +144,20 @@ def _change_sizes(state: ChainState, changes: Changes, params: ChainParams) -> C
                 f"--sizes has no effect with --weight-by {params.weights.weight_by}; leave it out, or add "
                 "--weight-by examples."
             )
-    return set_sizes(params, {**get_sizes(state.params), **dict.fromkeys(changes.remove_trainers, 0), **changes.sizes})
+
+    ended = dict.fromkeys(changes.remove_trainers, 0)
+    return set_sizes(params, {**get_sizes(state.params), **ended, **changes.sizes})
 
 
 def _change_known_to_differ(state: ChainState, changes: Changes, params: ChainParams) -> ChainParams:
-    """Return the params with the trainers that are known to differ after the changes. **Raises** UsageError."""
+    """Return the params with the trainers that are known to differ after the changes."""
     trainers = {*state.core.trainers, *changes.add_trainers}.difference(changes.remove_trainers)
     for key in changes.known_to_differ or ():
         if key not in trainers:
             raise UsageError(
                 f"{key.hex()} would be no trainer of this chain, so it cannot be known to differ; check the key."
             )
+
     kept = set(state.params.scoring.known_to_differ).difference(changes.remove_trainers)
     differing = kept if changes.known_to_differ is None else changes.known_to_differ
     if differing and not is_trust_by_evidence(params):
@@ -157,12 +180,17 @@ def _validate_training(genesis: Genesis, training: str) -> None:
 
 
 def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators: Sequence[Identity]) -> None:
-    """Write each validator's approval of ``plan`` to the chain's log. Without a plan, withdraw their approvals.
+    """Write each validator's approval of a plan to the chain's log. It replaces the validator's earlier one (CHAIN-14).
 
-    ``state`` is the newest certified one. An approval replaces the validator's earlier one (CHAIN-14).
+    Args:
+        log: The chain's log.
+        state: The newest certified state.
+        plan: The plan to approve, or None to withdraw the approvals.
+        validators: The key pairs that sign.
 
-    **Raises** UsageError if a key is not a validator's or the plan is invalid; then nothing was written. **Raises**
-    TransientError if Kafka does not answer.
+    Raises:
+        UsageError: A key is not a validator's, or the plan is invalid. Then nothing was written.
+        TransientError: Kafka does not answer.
     """
     for validator in validators:
         if validator.public_key not in state.validators:
@@ -172,6 +200,7 @@ def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators:
         validate_plan(state, plan)
         if plan.configuration.training != state.configuration.training:
             _validate_training(state.genesis, plan.configuration.training)
+
     answers = []
     for validator in validators:
         last = state.core.approvals.get(validator.public_key)
@@ -179,6 +208,7 @@ def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators:
         number = max(time.time_ns() // 1_000_000, 1 if last is None else last.number + 1)
         approval = sign(Approve(state.chain, validator.public_key, number, plan), validator)
         answers.append(log.append(b"", encode_record(approval)))
+
     try:
         for answer in answers:
             answer.result(ACKNOWLEDGED_S)
@@ -191,6 +221,7 @@ def describe_progress(state: ChainState, plan: Plan) -> str:
     scheduled = state.core.scheduled
     if scheduled is None or scheduled.plan != plan:
         return f"{count_approvals(state, plan)} of the {state.quorum} validators that must approve it have done so"
+
     unconfirmed = list_unconfirmed(state)
     if unconfirmed:
         names = name_planned(state, plan)
@@ -200,53 +231,85 @@ def describe_progress(state: ChainState, plan: Plan) -> str:
 
 
 def wait_for_plan(
-    genesis: Genesis, ledger: LedgerPeer, plan: Plan, timeout_s: float, say: Say = lambda _: None
+    genesis: Genesis,
+    ledger: LedgerPeer,
+    plan: Plan,
+    timeout_s: float,
+    on_progress: Callable[[str], None] = lambda _: None,
 ) -> ChainState:
-    """Return the first certified state in which the configuration that ``plan`` replaces has ended.
+    """Wait until the configuration that a plan replaces has ended. Another plan may have ended it.
 
-    Another plan may have ended it. **Raises** TransientError if the time runs out; the approvals then stay valid.
+    Args:
+        genesis: The trusted genesis, with which the ledger's answers are checked.
+        ledger: Where the newest state is read.
+        plan: The approved plan.
+        timeout_s: How long to wait.
+        on_progress: Called with a sentence whenever the plan waits for something else than before.
+
+    Returns:
+        The first certified state that was seen with a newer configuration.
+
+    Raises:
+        TransientError: The time runs out. The approvals then stay valid.
     """
-    until_s = time.monotonic() + timeout_s
-    said = ""
-    while (state := read_certified_state(genesis, ledger)).configured_at <= plan.configured_at:
+    deadline_s = time.monotonic() + timeout_s
+    reported = ""
+    while True:
+        state = read_certified_state(genesis, ledger)
+        if state.configured_at > plan.configured_at:
+            return state
+
         progress = describe_progress(state, plan)
-        if time.monotonic() > until_s:
+        if time.monotonic() > deadline_s:
             raise TransientError(
                 f"The plan is not in force after {timeout_s:.0f} s: as of block {state.height}, {progress}. The "
                 "approvals stay valid; see flobc doctor.",
                 POLL_S,
             )
-        if progress != said:
-            said = progress
-            say(f"Block {state.height}: {progress} ...")
+
+        if progress != reported:
+            reported = progress
+            on_progress(f"Block {state.height}: {progress} ...")
         time.sleep(POLL_S)
-    return state
 
 
 def approve_validators(
     genesis: Genesis, ledger: LedgerPeer, log: Topic, wanted: Mapping[bytes, str], keys: Iterable[Identity]
 ) -> Plan | None:
-    """Approve that exactly the keys in ``wanted`` are the validators, with these names. ``keys`` must be a quorum.
+    """Approve that exactly some nodes are the chain's validators.
 
-    Return the plan, or None if these are the validators already. In that case, approvals of any other plan are
-    withdrawn, because they belong to an earlier call that did not finish.
+    Args:
+        genesis: The trusted genesis, with which the ledger's answers are checked.
+        ledger: Where the newest state is read.
+        log: The chain's log, which gets the approvals.
+        wanted: The name of each future validator by public key.
+        keys: Key pairs that include a quorum of the present validators.
 
-    **Raises** UsageError if the keys are not a quorum or the plan is invalid, TransientError if a server does not
-    answer.
+    Returns:
+        The plan, or None if these are the validators already. In that case, approvals of any other plan are withdrawn,
+        because they belong to an earlier call that did not finish.
+
+    Raises:
+        UsageError: The keys are not a quorum, or the plan is invalid.
+        TransientError: A server does not answer.
     """
     state = read_certified_state(genesis, ledger)
     own = [key for key in keys if key.public_key in state.validators]
     present = set(state.validators)
+
     if wanted.keys() == present:
         approving = [key for key in own if key.public_key in state.core.approvals]
         send_approvals(log, state, None, approving)
         return None
+
     if len(own) < state.quorum:
         raise UsageError(
             f"Only {len(own)} of the chain's {len(present)} validators have their keys here, but {state.quorum} must "
             "approve a change; propose it with flobc ops reconfigure, and approve it with the other validators' keys."
         )
-    plan = build_plan(state, Changes(wanted.keys() - present, present - wanted.keys(), names=wanted), state.params)
+
+    changes = Changes(add_validators=wanted.keys() - present, remove_validators=present - wanted.keys(), names=wanted)
+    plan = build_plan(state, changes, state.params)
     send_approvals(log, state, plan, own)
     return plan
 
@@ -254,15 +317,22 @@ def approve_validators(
 def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
     """Return the changes that a plan makes to the chain in ``state``, as JSON data."""
     validators = plan.configuration.validators
-    both = (state.params, plan.configuration.params)
-    before, after = (dataclasses.asdict(omit_agreements(params)) for params in both)
-    old, new = map(get_sizes, both)
-    differed, differing = (params.scoring.known_to_differ for params in both)
-    resized = [key for key in sorted(old | new) if old.get(key) != new.get(key)]
     trainers = {*state.core.trainers, *plan.admitted}.difference(plan.removed)
-    changed = {*state.validators}.symmetric_difference(validators).union(plan.admitted, plan.removed, resized)
-    changed |= {*differed}.symmetric_difference(differing)
+    old_params = dataclasses.asdict(omit_agreements(state.params))
+    new_params = dataclasses.asdict(omit_agreements(plan.configuration.params))
+
+    old_sizes = get_sizes(state.params)
+    new_sizes = get_sizes(plan.configuration.params)
+    resized = [key for key in sorted(old_sizes | new_sizes) if old_sizes.get(key) != new_sizes.get(key)]
+
+    old_differing = state.params.scoring.known_to_differ
+    new_differing = plan.configuration.params.scoring.known_to_differ
+
+    affected = {*plan.admitted, *plan.removed, *resized}
+    affected |= set(state.validators) ^ set(validators)
+    affected |= set(old_differing) ^ set(new_differing)
     names = name_planned(state, plan)
+
     return {
         "chain": plan.chain.hex(),
         "validators": len(validators),
@@ -271,34 +341,55 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
         "removed_validators": [key.hex() for key in state.validators if key not in validators],
         "added_trainers": [key.hex() for key in plan.admitted],
         "removed_trainers": [key.hex() for key in plan.removed],
-        "changed_params": _list_changes("", before, after),
+        "changed_params": _list_changes("", old_params, new_params),
         "changed_training": list_training_changes(state.configuration.training, plan.configuration.training),
-        "changed_sizes": [f"{key.hex()}: {old.get(key, 'claimed')} -> {new.get(key, 'claimed')}" for key in resized],
-        "now_known_to_differ": [key.hex() for key in differing if key not in differed],
-        "no_longer_known_to_differ": [key.hex() for key in differed if key not in differing],
-        "names": {key.hex(): names[key] for key in sorted(changed) if key in names},
+        "changed_sizes": [
+            f"{key.hex()}: {old_sizes.get(key, 'claimed')} -> {new_sizes.get(key, 'claimed')}" for key in resized
+        ],
+        "now_known_to_differ": [key.hex() for key in new_differing if key not in old_differing],
+        "no_longer_known_to_differ": [key.hex() for key in old_differing if key not in new_differing],
+        "names": {key.hex(): names[key] for key in sorted(affected) if key in names},
         "influence": describe_influence(plan.configuration.params, trainers),
     }
 
 
 def list_training_changes(before: str, after: str) -> list[str]:
-    """Return how the training settings of two configurations differ. **Raises** DataError if they are invalid."""
+    """Return how the training settings of two configurations differ.
+
+    Raises:
+        DataError: The settings are invalid.
+    """
     if before == after:
         return []
-    return _list_changes("", *(list_train_settings(decode_train_settings(text)) for text in (before, after)))
+
+    old = list_train_settings(decode_train_settings(before))
+    new = list_train_settings(decode_train_settings(after))
+    return _list_changes("", old, new)
 
 
 def _list_changes(name: str, before: object, after: object) -> list[str]:
     """Return each changed parameter as ``name: before -> after``."""
     if isinstance(before, dict) and isinstance(after, dict):
-        inner = (_list_changes(f"{name}.{key}".lstrip("."), before[key], after[key]) for key in before)
-        return [change for changes in inner for change in changes]
-    shown = [value.hex() if isinstance(value, bytes) else str(value) for value in (before, after)]
-    return [] if before == after else [f"{name}: {shown[0]} -> {shown[1]}"]
+        changes = []
+        for key in before:
+            changes += _list_changes(f"{name}.{key}".lstrip("."), before[key], after[key])
+        return changes
+
+    if before == after:
+        return []
+    return [f"{name}: {_show(before)} -> {_show(after)}"]
+
+
+def _show(value: object) -> str:
+    return value.hex() if isinstance(value, bytes) else str(value)
 
 
 def save_plan_file(path: Path, plan: Plan) -> None:
-    """Write a plan. **Raises** UsageError if the file exists with other contents."""
+    """Write a plan.
+
+    Raises:
+        UsageError: The file exists with other contents.
+    """
     data = encode(plan)
     if path.exists() and (not path.is_file() or path.stat().st_size != len(data) or path.read_bytes() != data):
         raise UsageError(f"{path} exists already; choose another --out.")
@@ -306,10 +397,15 @@ def save_plan_file(path: Path, plan: Plan) -> None:
 
 
 def load_plan_file(path: Path) -> Plan:
-    """Return the plan in a file. **Raises** DataError if the file is missing or invalid."""
+    """Return the plan in a file.
+
+    Raises:
+        DataError: The file is missing or invalid.
+    """
     data = read_regular(path, MAX_RECORD_BYTES)
     if data is None:
         raise DataError(f"There is no plan {path}; create one with: flobc ops reconfigure propose")
+
     try:
         return decode(Plan, data)
     except RemoteProtocolError as error:

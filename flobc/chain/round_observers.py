@@ -24,7 +24,7 @@ class RoundReport:
         seconds: how long the round took in real time.
         duration_ms: how long the round took on the run's virtual clock.
         virtual_ms: the time on that clock at which the block was certified.
-        awake: the number of trainers that ran then, and did not rest.
+        awake: the number of trainers that were running then, and not resting.
         late: the number of updates that became too late for any block during the round.
     """
 
@@ -64,9 +64,11 @@ class TestReport:
 def list_curves(tests: Mapping[int, Mapping[str, float]]) -> dict[str, list[tuple[int, float]]]:
     """Return the test results by metric, as points (height, value)."""
     names = dict.fromkeys(name for values in tests.values() for name in values)
-    return {
-        name: [(height, tests[height][name]) for height in sorted(tests) if name in tests[height]] for name in names
-    }
+    curves: dict[str, list[tuple[int, float]]] = {name: [] for name in names}
+    for height in sorted(tests):
+        for name, value in tests[height].items():
+            curves[name].append((height, value))
+    return curves
 
 
 class Observer:

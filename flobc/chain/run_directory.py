@@ -65,7 +65,11 @@ def is_run_directory(root: Path) -> bool:
 
 
 def validate_no_simulation(root: Path) -> None:
-    """Check that the run is not a simulation, because simulations cannot be continued. **Raises** UsageError."""
+    """Check that the run is not a simulation, because simulations cannot be continued.
+
+    Raises:
+        UsageError: The directory has a scenario.
+    """
     if (root / SCENARIO).exists():
         raise UsageError(
             f"The run in {root} is a simulation and cannot be continued, because its network, faults and lying "
@@ -76,15 +80,21 @@ def validate_no_simulation(root: Path) -> None:
 def validate_room(root: Path) -> None:
     """Check that a new run can be created in a directory.
 
-    The directory must be missing or empty, or contain only parts of a run whose creation was interrupted. **Raises**
-    UsageError.
+    The directory must be missing or empty, or contain only parts of a run whose creation was interrupted.
+
+    Raises:
+        UsageError: It contains anything else.
     """
     if root.exists() and not all(item.name.startswith(HALF_MADE) for item in root.iterdir()):
         raise UsageError(f"The directory {root} is not empty and holds no run; choose another --dir.")
 
 
 def validate_room_for_system(root: Path) -> None:
-    """Check that a new chain of services can be created in a directory, which may hold keys. **Raises** UsageError."""
+    """Check that a new chain of services can be created in a directory, which may hold keys.
+
+    Raises:
+        UsageError: The directory holds a chain, or unrelated files.
+    """
     if is_run_directory(root):
         raise UsageError(
             f"The directory {root} already holds a chain, which is never overwritten; choose another --dir."
@@ -94,7 +104,16 @@ def validate_room_for_system(root: Path) -> None:
 
 
 def create_run_directory(root: Path, settings: ResolvedSettings, genesis: Genesis) -> None:
-    """Write settings and genesis of a new run. **Raises** UsageError if the directory contains anything else."""
+    """Write the settings and the genesis of a new run.
+
+    Args:
+        root: A directory that ``validate_room`` accepts.
+        settings: What a resumed run reads again.
+        genesis: Block 0 of the run's chain.
+
+    Raises:
+        UsageError: The directory contains anything else.
+    """
     validate_room(root)
     save_genesis_and_settings(root, settings, genesis)
 
@@ -156,7 +175,11 @@ def load_tests(root: Path) -> dict[int, TestReport]:
 
 
 def load_genesis(root: Path) -> Genesis:
-    """Return the genesis of a run. **Raises** DataError if there is no run, or the genesis is damaged."""
+    """Return the genesis of a run.
+
+    Raises:
+        DataError: There is no run, or the genesis is damaged.
+    """
     if not is_run_directory(root):
         raise DataError(f"There is no run in {root}; start one with: flobc run --dir {root}")
     try:
@@ -166,11 +189,16 @@ def load_genesis(root: Path) -> Genesis:
 
 
 def read_release(root: Path) -> str | None:
-    """Return the release that wrote a run's or a system's settings. **Raises** VersionError for a later format."""
+    """Return the release that wrote a run's or a system's settings.
+
+    Raises:
+        VersionError: The settings have another format.
+    """
     try:
         data = json.loads(read_regular(root / MARKER, _MAX_TEXT_BYTES) or b"")
     except (OSError, ValueError, RecursionError, DataError):  # only commands that need the settings complain
         return None
+
     read_format(_FORMAT, data, str(root / MARKER))
     return find_release(data)
 
@@ -179,6 +207,7 @@ def settings_to_json(settings: ResolvedSettings) -> dict[str, Any]:
     """Return the settings as JSON data, without the chain's parameters. Those are stored in the genesis."""
     data = {item.name: getattr(settings, item.name) for item in dataclasses.fields(settings)}
     del data["params"], data["sources"]
+
     data["training"] = list_train_settings(settings.training)
     data |= {name: list(value) for name, value in data.items() if isinstance(value, tuple)}
     data["data_directory"] = None if settings.data_directory is None else str(settings.data_directory)
@@ -186,9 +215,14 @@ def settings_to_json(settings: ResolvedSettings) -> dict[str, Any]:
 
 
 def load_settings(root: Path, params: ChainParams) -> ResolvedSettings:
-    """Return a run's settings. **Raises** DataError if the file is damaged."""
+    """Return a run's settings.
+
+    Raises:
+        DataError: The file is damaged.
+    """
     path = root / MARKER
     read_release(root)
+
     try:
         return settings_from_json(omit_format(json.loads(read_regular(path, _MAX_TEXT_BYTES) or b"")), params)
     except (OSError, ValueError, TypeError, KeyError, RecursionError, UsageError) as error:
@@ -196,15 +230,23 @@ def load_settings(root: Path, params: ChainParams) -> ResolvedSettings:
 
 
 def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
-    """Return the settings that ``settings_to_json`` gave. **Raises** TypeError, KeyError, UsageError."""
+    """Return the settings that ``settings_to_json`` gave.
+
+    Raises:
+        TypeError: A value has the wrong type, or a key is unknown.
+        KeyError: The training settings are missing.
+        UsageError: A value is out of its range.
+    """
     if not isinstance(data, dict):
         raise TypeError(f"expected an object, found {type(data).__name__}")
+
     values: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in data.items()}
     for name, value in values.items():
         if isinstance(value, tuple) and not all(isinstance(item, str) for item in value):
             raise TypeError(f"{name}: expected strings")
         if name in ("training", "sources") and not isinstance(value, dict):
             raise TypeError(f"{name}: expected an object")
+
     directory = values.pop("data_directory", None)
     values["training"] = TrainSettings(**data["training"])
     params = omit_agreements(params)  # settings have no keys; they name trainers by number or site
@@ -215,12 +257,18 @@ def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
 class Stores:
     """A chain's log and stores.
 
-    - ``keep_payloads``: whether payloads are kept after their round, so that models can be recomputed.
-    - ``record_test``: function that stores the result of a model's test.
-    - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
-      which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
-    - ``open_residuals``: function that opens the store of residuals of the trainer with this number.
-    - ``state_directory``: where trainers keep their own states. It is None for a run in memory.
+    Attributes:
+        log: Every consensus record, in order.
+        payloads: The chunks of each update.
+        models: The newest models, by digest.
+        blocks: The certified blocks.
+        seals: Each validator's last seal.
+        keep_payloads: Whether payloads stay after their round, so that models can be recomputed.
+        record_test: Stores the result of a model's test.
+        noise_key: The key from which all training noise is derived. The trainers' keys follow from the seed, which
+            others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
+        open_residuals: Opens the store of residuals of the trainer with this number.
+        state_directory: Where trainers keep their own states. It is None for a run in memory.
     """
 
     log: RecordLog
@@ -237,8 +285,14 @@ class Stores:
 
 def build_memory_stores(genesis: Genesis, *, keep_payloads: bool = True) -> Stores:
     """Return empty stores in memory."""
-    head = build_initial_state(genesis).head_digest
-    return Stores(MemoryLog(), MemoryPayloads(), MemoryModels(), MemoryBlocks(head), MemorySeals(), keep_payloads)
+    return Stores(
+        log=MemoryLog(),
+        payloads=MemoryPayloads(),
+        models=MemoryModels(),
+        blocks=MemoryBlocks(build_initial_state(genesis).head_digest),
+        seals=MemorySeals(),
+        keep_payloads=keep_payloads,
+    )
 
 
 def open_residual_files(root: Path, trainer: int) -> ModelStore:
@@ -250,20 +304,22 @@ def open_residual_files(root: Path, trainer: int) -> ModelStore:
 def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
     """Context manager: open the stores of the run in ``root``. The caller must have locked the directory.
 
-    **Raises** DataError if the log or a block is damaged.
+    Raises:
+        DataError: The log or a block is damaged.
     """
     folders = [root / name for name in (".", "payloads", "models", "blocks", "seals")]
     for folder in folders:
         remove_unfinished(folder)
+
     head = build_initial_state(genesis).head_digest
     log = FileLog(root / "log")
     try:
         yield Stores(
-            log,
-            FilePayloads(root / "payloads"),
-            FileModels(root / "models"),
-            FileBlocks(root / "blocks", head),
-            FileSeals(root / "seals", log.sync),
+            log=log,
+            payloads=FilePayloads(root / "payloads"),
+            models=FileModels(root / "models"),
+            blocks=FileBlocks(root / "blocks", head),
+            seals=FileSeals(root / "seals", log.sync),
             record_test=functools.partial(append_test, root),
             open_residuals=functools.partial(open_residual_files, root),
             state_directory=root / "local",
@@ -276,9 +332,14 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
 
 
 def require_usable(genesis: Genesis | None, name: str) -> Genesis:
-    """Return ``genesis``. **Raises** DataError for the source ``name`` if the genesis is None or invalid."""
+    """Return the genesis of the source ``name`` after checking it.
+
+    Raises:
+        DataError: The genesis is None or invalid.
+    """
     if genesis is None:
         raise DataError(f"The ledger at {name} has no genesis; use another ledger.")
+
     try:
         validate_genesis(genesis)
     except UsageError as error:

@@ -118,7 +118,14 @@ def read_score(genesis: Genesis, decision: Decision) -> float | None:
 def summarize_block(
     genesis: Genesis, block: Block, log_bytes: int = 0, test: Mapping[str, float] | None = None
 ) -> BlockSummary:
-    """Return the summary of a block with its body. ``log_bytes`` and ``test`` are as in ``BlockSummary``."""
+    """Return the summary of a block.
+
+    Args:
+        genesis: The chain's genesis, which names its metric.
+        block: A block with its body.
+        log_bytes: What the block's round added to the log.
+        test: The loss and the metrics of the block's model on the test set, by name.
+    """
     header = block.header
     metrics = read_header_metrics(genesis, header)
     staleness = [decision.staleness for decision in block.accepted]
@@ -126,6 +133,7 @@ def summarize_block(
     votes_ms = [
         statistics.median_low(vote.elapsed_ms for vote in item.votes) for item in block.body.votes if item.votes
     ]
+
     return BlockSummary(
         height=block.height,
         closing=header.closing.name.lower(),
@@ -206,6 +214,7 @@ class TrainerTotals:
         # If the block decided several updates of a trainer, the one with the most weight stands for them.
         ordered = sorted(state.head.body.decisions, key=lambda decision: (decision.weight, decision.k))
         newest = {decision.trainer: decision for decision in ordered}
+
         summaries = []
         for key in keys:
             decision = newest.get(key)
@@ -252,6 +261,7 @@ def describe_block(genesis: Genesis, block: Block) -> dict[str, object]:
     """Return a block as the JSON data that ``flobc chain blocks --json`` prints."""
     header = block.header
     summary = summarize_block(genesis, block)
+
     return {
         "height": summary.height,
         "header": summary.head,

@@ -15,30 +15,41 @@ from flobc.protocol.update_protection import get_protection
 
 def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) -> str:
     """Return who could read the updates of a chain at any time in its life."""
-    params, protection = genesis.params, get_protection(genesis.params)
+    protection = get_protection(genesis.params)
     if genesis.salt == SEEDED_NOISE_SALT:
         return "simulated; keys and noise follow from a scenario's seed, so the stated epsilon protects no data"
-    is_seeded = genesis.salt == SEEDED_SALT
     if not protection.is_confidential:
         return "public"
+
+    is_seeded = genesis.salt == SEEDED_SALT
     if protection.validators_read_updates:
-        seeded = "but the keys follow from a run's seed, so anyone with the log can read each one"
-        return f"encrypted; {seeded if is_seeded else 'each validator could read each one'}"
+        if is_seeded:
+            return "encrypted; but the keys follow from a run's seed, so anyone with the log can read each one"
+        return "encrypted; each validator could read each one"
     if is_seeded:
         return "masked, and not scored; but the masks follow from a run's seed, so anyone can remove them"
-    later = (item.header.next_configuration for item in reconfigurations)
-    sizes = [len(genesis.validators), *(len(each.validators) for each in later if each is not None)]
-    differences = _describe_differences(genesis, min(sizes), has_plans=bool(reconfigurations))
-    return f"masked, and not scored; {describe_collusion(params, sizes)}; {differences}"
+
+    validator_counts = [len(genesis.validators)]
+    for item in reconfigurations:
+        if item.header.next_configuration is not None:
+            validator_counts.append(len(item.header.next_configuration.validators))
+
+    collusion = describe_collusion(genesis.params, validator_counts)
+    differences = _describe_differences(genesis, min(validator_counts), has_plans=bool(reconfigurations))
+    return f"masked, and not scored; {collusion}; {differences}"
 
 
 def _describe_differences(genesis: Genesis, validators: int, *, has_plans: bool) -> str:
     """Return which sums can be subtracted from each other, and who can cause them."""
     params = genesis.params
     if has_plans or params.admission.mode != "allowlist" or params.sync.min_updates < len(genesis.trainers):
-        who = "Kafka's operator" if get_fault_tolerance(validators) else "Kafka's operator or one validator"
-        return f"{who} may keep an update out, and sums with and without a trainer can reveal its update"
-    if params.weights.weight_by != "equal" and not get_agreed_sizes(params.weights).keys() >= set(genesis.trainers):
+        censor = "Kafka's operator" if get_fault_tolerance(validators) else "Kafka's operator or one validator"
+        return f"{censor} may keep an update out, and sums with and without a trainer can reveal its update"
+
+    has_fixed_weights = params.weights.weight_by == "equal" or set(genesis.trainers).issubset(
+        get_agreed_sizes(params.weights)
+    )
+    if not has_fixed_weights:
         return "each sum has all trainers, but claims can change their weights, and two such sums can reveal an update"
     return "each sum has all trainers with fixed weights, but another training on the same data can reveal an update"
 

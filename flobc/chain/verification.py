@@ -89,27 +89,37 @@ class VerifyReport:
 
     @property
     def complete(self) -> bool:
-        """Whether every requested check was done."""
+        """Whether every requested check was done, so that ``certificate_only`` and ``unlogged`` are empty."""
         return not self.certificate_only and not self.unlogged
 
 
 def verify_chain(reader: ChainReader, *, full: bool, progress: Progress | None = None) -> VerifyReport:
-    """Check everything that the reader has, trusting only its genesis; the module's docstring says how.
+    """Check everything that a reader has; the module's docstring says how.
 
-    ``full`` also recomputes every model whose payloads are stored. ``progress`` is called with (height done, total
-    height).
+    Args:
+        reader: The chain. Only its genesis is trusted.
+        full: Whether to also recompute every model whose payloads are stored.
+        progress: Called after each block with its height and the newest known height.
 
-    **Raises** VerificationError for the first height that breaks a rule, DataError if the chain cannot be read at
-    all.
+    Returns:
+        What was checked, and warnings about what could not be.
+
+    Raises:
+        VerificationError: A rule is broken. The error names the first such height.
+        DataError: The chain cannot be read at all.
     """
-    verification = Verification(reader, full, progress)
+    verification = Verification(reader, full=full, progress=progress)
     report = mark_forgotten(verification.run(), verification.gaps, verification.state)
     warnings = (*describe_beginning(reader), *report.warnings, *describe_skipped(report, verification.missing))
     return dataclasses.replace(report, warnings=warnings)
 
 
 def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
-    """Check that this is the chain given as ``--chain-id``, if one was given. **Raises** VerificationError."""
+    """Check that this is the chain given as ``--chain-id``, if one was given.
+
+    Raises:
+        VerificationError: The genesis has another digest.
+    """
     actual = get_chain_id(genesis)
     if expected is not None and expected != actual:
         sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
@@ -117,7 +127,11 @@ def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
 
 
 def require_head(headers: Collection[bytes], expected: bytes | None) -> None:
-    """Check that ``--head``, if given, is the digest of one of these linked headers. **Raises** VerificationError."""
+    """Check that ``--head``, if given, is the digest of one of these linked headers.
+
+    Raises:
+        VerificationError: No header has this digest.
+    """
     if expected is not None and expected not in headers:
         raise VerificationError(
             0,
@@ -130,13 +144,17 @@ def require_head(headers: Collection[bytes], expected: bytes | None) -> None:
 def build_chain_inventory(
     reader: ChainReader, vectors: Iterable[bytes], proven: Iterable[str], *, is_replayed: bool
 ) -> Inventory:
-    """Return the files of a reader whose blocks are verified (CHAIN-41).
+    """Return which files of a reader are proven (CHAIN-41).
 
-    ``vectors`` are the digests with which stored models were compared, and ``proven`` are further files.
-    ``is_replayed`` says whether the log leads to all blocks.
+    Args:
+        reader: A chain whose blocks are verified.
+        vectors: The digests with which stored models were compared.
+        proven: The paths of further files that the caller has checked.
+        is_replayed: Whether the log leads to all blocks.
     """
     present = set(reader.list_files())
     blocks = map(get_block_entry, range(reader.first, reader.height + 1))
+
     parts = {}
     if LOG in present and is_replayed:
         parts[LOG] = "its records that led to no block"
@@ -144,13 +162,17 @@ def build_chain_inventory(
         parts[LOG] = MISSING
     if reader.has_other_bytes():
         parts[""] = "its bytes outside of the entries"
+
     return build_inventory(present, {GENESIS, *blocks, *map(get_model_entry, vectors), *proven}, parts)
 
 
 def require_complete(report: VerifyReport) -> None:
-    """Check that no requested check was skipped. **Raises** IncompleteError.
+    """Check that no requested check was skipped.
 
     Blocks from ledgers are accepted without the log, because a quorum of validators signed them.
+
+    Raises:
+        IncompleteError: The log ends too early, or a model could not be recomputed.
     """
     if report.unlogged and report.has_log:
         raise IncompleteError(
@@ -159,6 +181,7 @@ def require_complete(report: VerifyReport) -> None:
             f"only the certificates of {count_blocks(report.unlogged)} were checked, because the log lacks "
             "their records; verify a copy of the chain with the whole log.",
         )
+
     if report.certificate_only:
         raise IncompleteError(
             report.certificate_only[0],
@@ -184,17 +207,20 @@ def describe_skipped(report: VerifyReport, missing: str) -> list[str]:
             f"The log is too short to cover {describe_span(report.unlogged)}. For this part of the chain, only "
             "certificates were checked; restore the whole log to check everything."
         )
+
     if report.log_lost:
         warnings.append(
             f"The log of {describe_span(report.log_lost)} was lost, and the validators continued on a new one. "
             "Everything else about this part of the chain was checked; only an archive can still have its log."
         )
+
     if report.certificate_only:
-        of = len(report.certificate_only) + len(report.recomputed)
+        total = len(report.certificate_only) + len(report.recomputed)
         warnings.append(
-            f"{len(report.certificate_only)} of {of} models could not be recomputed. The first is the model of height "
-            f"{report.certificate_only[0]}: {missing.rstrip('.')}. Verify a copy of the chain with all payloads."
+            f"{len(report.certificate_only)} of {total} models could not be recomputed. The first is the model of "
+            f"height {report.certificate_only[0]}: {missing.rstrip('.')}. Verify a copy of the chain with all payloads."
         )
+
     if report.forgotten:
         warnings.append(
             f"{len(report.forgotten)} models from height {report.forgotten[0]} on cannot be recomputed any more, "
@@ -217,16 +243,20 @@ class Gap:
 def mark_forgotten(report: VerifyReport, gaps: Mapping[int, Gap], state: ChainState) -> VerifyReport:
     """Return the report with the heights that cannot be recomputed because updates had to be forgotten (PRIV-9).
 
-    ``state`` is the newest one, because a request to forget updates comes after the blocks that used them.
+    Args:
+        report: A report that lists these heights as ``certificate_only``.
+        gaps: Why each of its models was not recomputed, by height.
+        state: The newest state, because a request to forget updates comes after the blocks that used them.
     """
     forgotten: list[int] = []
     for height in report.certificate_only:
         gap = gaps[height]
-        follows = gap.lacks_base and height - 1 in forgotten
-        if follows or any(is_forgotten(state, trainer, base) for trainer, base in gap.updates):
+        has_forgotten_base = gap.lacks_base and height - 1 in forgotten
+        if has_forgotten_base or any(is_forgotten(state, trainer, base) for trainer, base in gap.updates):
             forgotten.append(height)
-    left = tuple(height for height in report.certificate_only if height not in forgotten)
-    return dataclasses.replace(report, certificate_only=left, forgotten=tuple(forgotten))
+
+    remaining = tuple(height for height in report.certificate_only if height not in forgotten)
+    return dataclasses.replace(report, certificate_only=remaining, forgotten=tuple(forgotten))
 
 
 def describe_beginning(reader: ChainReader) -> tuple[str, ...]:
@@ -242,16 +272,23 @@ def describe_beginning(reader: ChainReader) -> tuple[str, ...]:
 class Verification:
     """Verifies what one reader has, height by height.
 
-    ``missing`` says why the first model that was skipped was not recomputed. ``headers`` has the digests of the
-    verified headers.
+    Args:
+        reader: The chain, or one segment of it.
+        full: Whether to recompute the models.
+        progress: Called after each block with its height and the newest known height.
+        base: The model and the moments to start from, if this segment continues one that was verified just before.
 
-    ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
-    ``base`` has the model and the moments to start from, if this segment continues one that was verified just before.
+    Attributes:
+        state: The newest state that the log gives.
+        headers: The digests of the verified headers.
+        missing: Why the first skipped model was not recomputed, as a clause.
+        gaps: What each skipped model lacks, by height.
     """
 
     def __init__(
         self,
         reader: ChainReader,
+        *,
         full: bool,
         progress: Progress | None = None,
         base: Mapping[bytes, Vector] | None = None,
@@ -259,28 +296,34 @@ class Verification:
         self._reader = reader
         self._progress = progress
         self.state = reader.begin()
+
         self._light = LightClient(reader.genesis)
         self._light.learn(self.state.reconfigurations)
         before = self.state.head
         if before.height:
             self._light.jump(before.header, before.certificate)
-        self._base_height = 0
+
+        self._base_height = 0  # only the models above it are recomputed
         self._replay = self._begin_replay(base) if full else None
+
+        # What the next block is checked with.
         self._parent = before.header
         self._params = self.state.params
+        self._parent_vectors: tuple[bytes, ...] = ()
+        self._last_read: Block | None = None
         self._recovered: set[int] = set()
-        self._log_lost: list[int] = []
-        self._checked: tuple[bytes, ...] = ()
-        self._stored: Block | None = None
-        self._ahead: set[tuple[int, bytes]] = set()
+        self._named_ahead: set[tuple[int, bytes]] = set()  # heights and header digests; see ``_note_rejected``
+
+        # What the report will say.
+        self.headers: set[bytes] = set()
+        self.missing = ""
+        self.gaps: dict[int, Gap] = {}
         self._rejected = 0
         self._recomputed: list[int] = []
         self._certificate_only: list[int] = []
         self._unlogged: list[int] = []
         self._unstored: list[int] = []
-        self.missing = ""
-        self.gaps: dict[int, Gap] = {}
-        self.headers: set[bytes] = set()
+        self._log_lost: list[int] = []
         self._stored_vectors: set[bytes] = set()
 
     @property
@@ -295,16 +338,24 @@ class Verification:
         start = self._reader.checkpoint
         if start is None or (start.height == 1 and not base):
             return ModelReplay(self._reader)
+
         self._base_height = start.height
         return ModelReplay(self._reader, start.block.header, base)
 
     def run(self) -> VerifyReport:
-        """Check everything. **Raises** like ``verify_chain``."""
+        """Check everything.
+
+        Raises:
+            VerificationError: A rule is broken. The error names the first such height.
+            DataError: The chain cannot be read at all.
+        """
         self._require_chain_id()
         self._check_stored_vectors(0, (self._reader.genesis.initial_model,))
+
         self._fold_log()
         if self.state.height < self._reader.height:
             self._check_unlogged()
+
         head = self.state.head.header if self._unstored else self._light.head
         return VerifyReport(
             chain=self.state.chain,
@@ -339,14 +390,19 @@ class Verification:
 
     def _require_chain_id(self) -> None:
         """Check that the genesis belongs to this chain: block 1 or the log must name its digest (CHAIN-1)."""
-        chain = self.state.chain
-        named = []
         try:
             first = self._reader.block(self._reader.first)
-            named += [] if first is None else [first.header.chain]
-            named += [] if (logged := self._find_logged_chain()) is None else [logged]
+            logged = self._find_logged_chain()
         except DataError:
             return  # reported later, with the height
+
+        named = []
+        if first is not None:
+            named.append(first.header.chain)
+        if logged is not None:
+            named.append(logged)
+
+        chain = self.state.chain
         if named and chain not in named:
             raise VerificationError(
                 0,
@@ -363,6 +419,7 @@ class Verification:
         return None
 
     def _fold_log(self) -> None:
+        """Apply every record, and check each block that the log certifies."""
         for step in fold_log(self.state, self._read_records()):
             self.state = step.after
             if step.broken is not None:
@@ -373,6 +430,8 @@ class Verification:
                 self._check_lost_log()
             if step.committed is not None:
                 self._check_committed(step.committed)
+
+        # The log may end after a round has closed, but before its block is certified.
         closed = self.state.closed
         stored = None if closed is None else self._read_stored(closed.height)
         if closed is not None and stored is not None:
@@ -390,10 +449,10 @@ class Verification:
         An unchanged log cannot contain such a record, because a header's digest covers the log up to the end of its
         round. If a certified block has the header that the record names, an earlier part of the log was changed.
         """
-        waiting = self.state.height + (0 if self.state.closed is None else 1)
+        reached = self.state.height if self.state.closed is None else self.state.height + 1
         record = read_record(data)
-        if isinstance(record, Ready | Seal) and record.height > waiting:
-            self._ahead.add((record.height, record.header))
+        if isinstance(record, Ready | Seal) and record.height > reached:
+            self._named_ahead.add((record.height, record.header))
         elif isinstance(record, RecoveryPiece):
             self._recovered.add(record.height)
 
@@ -401,7 +460,8 @@ class Verification:
         """Check the stored blocks before the round from which the log continues (CHAIN-21)."""
         last = self.state.height
         self._recovered.add(last + 1)
-        self._ahead.clear()
+        self._named_ahead.clear()
+
         for height in range(self._parent.height + 1, last + 1):
             block = self._read_stored(height)
             if block is None and self._reader.is_excerpt:
@@ -415,30 +475,36 @@ class Verification:
         """Return a stored block after the checks that need no log. Return None above the newest block's height."""
         if height > self._reader.height:
             return None
-        if self._stored is not None and self._stored.height == height:
-            return self._stored
+        if self._last_read is not None and self._last_read.height == height:
+            return self._last_read
+
         with damage_breaks(height, "CHAIN-8"):
             block = self._reader.block(height)
         if block is None:
             raise VerificationError(height, "CHAIN-8", "the block is missing, although later blocks are stored")
+
         self._light.accept(block.header, block.certificate)
         require_body(block)
-        self._stored = block
+        self._last_read = block
         return block
 
     def _check_committed(self, block: Block) -> None:
         """Check a block that the log certifies. Blocks after the end of an excerpt are not part of it."""
         if self._reader.is_excerpt and block.height > self._reader.height:
             return
+
         if self._is_stored(block):
             self._light.follow(block.header, block.certificate)
-        elif (stored := self._read_stored(block.height)) is None:
-            self._unstored.append(block.height)
-        elif block.height in self._recovered:  # the lost log may have had the seals of another quorum
-            require_same(dataclasses.replace(block, certificate=stored.certificate), stored)
         else:
-            require_same(block, stored)
-        self._ahead.clear()
+            stored = self._read_stored(block.height)
+            if stored is None:
+                self._unstored.append(block.height)
+            elif block.height in self._recovered:  # the lost log may have had the seals of another quorum
+                require_same(dataclasses.replace(block, certificate=stored.certificate), stored)
+            else:
+                require_same(block, stored)
+
+        self._named_ahead.clear()
         self._check_model(block)
 
     def _is_stored(self, block: Block) -> bool:
@@ -454,51 +520,61 @@ class Verification:
             block = self._read_stored(height)
             if block is None:
                 continue
-            if (height, compute_header_digest(block.header)) in self._ahead:
+
+            if (height, compute_header_digest(block.header)) in self._named_ahead:
                 raise VerificationError(
                     first,
                     "CHAIN-10",
                     "a record of the log was changed, added or removed: the log contains validators' records about "
                     f"block {height}, but it does not certify block {first}",
                 )
+
             self._unlogged.append(height)
             self._check_model(block)
 
     def _check_model(self, block: Block) -> None:
+        """Check a block's result and its stored vectors, and make it the parent of the next block."""
         defect = find_result_defect(self._params, self._parent, block)
         defect = defect or find_unmasking_defect(self._params, block.body)
         if defect is not None:
             raise VerificationError(block.height, *defect)
+
         self._parent = block.header
         self.headers.add(compute_header_digest(block.header))
         if block.header.next_configuration is not None:
             self._params = block.header.next_configuration.params
+
         if self._replay is not None and block.height > self._base_height:
             self._recompute_model(self._replay, block)
         self._check_stored_vectors(block.height, block.header.vectors)
+
         if self._progress is not None:
             self._progress(block.height, max(block.height, self._reader.height))
 
     def _recompute_model(self, replay: ModelReplay, block: Block) -> None:
-        """Recompute a block's model, or note what is missing for that. **Raises** VerificationError if it is wrong."""
+        """Recompute a block's model, or note what is missing for that."""
         missing = replay.advance(block)
         if missing is None:
             self._recomputed.append(block.height)
             return
+
         self._certificate_only.append(block.height)
         self.missing = self.missing or missing
         used = tuple((header.trainer, header.base_height) for _, header in get_used(block.body))
         self.gaps[block.height] = Gap(replay.lacks_base, used)
 
     def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
+        """Check the digests of a block's stored vectors, except those that were just checked for its parent."""
         for digest in digests:
-            if digest not in self._checked:
-                with damage_breaks(height, "AGG"):
-                    data = self._reader.encoded_model(digest)
-                if data is not None:
-                    require_model_digest(self._reader.genesis.model, data, digest, height)
-                    self._stored_vectors.add(digest)
-        self._checked = digests
+            if digest in self._parent_vectors:
+                continue
+            with damage_breaks(height, "AGG"):
+                data = self._reader.encoded_model(digest)
+            if data is not None:
+                require_model_digest(self._reader.genesis.model, data, digest, height)
+                self._stored_vectors.add(digest)
+
+        self._parent_vectors = digests
 
     def _build_warnings(self) -> list[str]:
         warnings = []
@@ -507,6 +583,7 @@ class Verification:
                 f"The log certifies {describe_span(self._unstored)}, but the block files are missing. A crash can "
                 "cause this; continue the run to write them."
             )
+
         if self._reader.torn_bytes:
             warnings.append(
                 f"The last {self._reader.torn_bytes} bytes of the log were ignored, because they are an incomplete "

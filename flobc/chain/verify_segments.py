@@ -2,8 +2,8 @@
 
 **Theory of operation.** Each part, or segment, can be verified alone, from its checkpoint on. Neighbouring parts
 share at least one block, or the later part begins right after the earlier one. So three things remain to be checked:
-both parts have the same header at their joint, no block is missing between them, and the model with which the earlier
-part ends is the one from which the models of the later part are recomputed.
+both parts have the same header at their boundary, no block is missing between them, and the model with which the
+earlier part ends is the one from which the models of the later part are recomputed.
 """
 
 from __future__ import annotations
@@ -56,81 +56,111 @@ def verify_segments(
     check: Callable[[ChainReader], Iterable[str]] = lambda _: (),
     head: bytes | None = None,
 ) -> VerifyReport:
-    """Verify each segment like ``verify_chain``, and check that together they are one chain. Return one report.
+    """Verify each segment like ``verify_chain``, and check that together they are one chain.
 
-    Only the segments at a joint are open at the same time. Blocks that were deleted before they were archived cause a
-    warning. All other missing blocks are errors. ``check`` gets each verified segment, to check further rules, and
-    returns the files that it has proven. ``head`` is the digest of a header that the chain must have.
+    Blocks that were deleted before they were archived cause a warning. All other missing blocks are errors.
 
-    **Raises** VerificationError, DataError, TransientError.
+    Args:
+        segments: The parts of the chain, in any order. Only neighbours are open at the same time.
+        full: Whether to also recompute every model whose payloads are stored.
+        progress: Called after each block with its height and the newest height of all segments.
+        check: Gets each verified segment, checks further rules, and returns the files that it has proven.
+        head: The digest of a header that the chain must have.
+
+    Returns:
+        One report about all segments.
+
+    Raises:
+        VerificationError: A segment is invalid, or the segments do not fit together.
+        DataError: A segment cannot be read at all.
+        TransientError: A server does not answer.
     """
     ordered = sorted(segments, key=lambda segment: (segment.first, segment.height))
     total = max(segment.height for segment in ordered)
-    joined = _JoinedSegments(full, None if progress is None else lambda done, _: progress(done, total), check, head)
+
+    def report_progress(done: int, _segment_total: int) -> None:
+        if progress is not None:
+            progress(done, total)
+
+    joined = _JoinedSegments(full=full, progress=report_progress, check=check, head=head)
     with ExitStack() as older:
         for segment in ordered:
             with ExitStack() as opened:
                 reader = opened.enter_context(closing(segment.open()))
+                # The next segment is compared with the one that reaches highest, so that one must stay open.
                 if joined.take(reader):
                     older.close()
                 older.enter_context(opened.pop_all())
+
         return joined.build_report([name for segment in ordered for name in segment.others])
 
 
 class _JoinedSegments:
-    """What was verified so far. ``_newest`` is the reader that reaches the greatest height, ``_reach``.
+    """What was verified so far.
 
     The log of a live chain's export may certify blocks that the export does not contain. They do not count.
     """
 
     def __init__(
-        self, full: bool, progress: Progress | None, check: Callable[[ChainReader], Iterable[str]], head: bytes | None
+        self, *, full: bool, progress: Progress, check: Callable[[ChainReader], Iterable[str]], head: bytes | None
     ) -> None:
-        self._check = check
-        self._head = head
-        self._headers: set[bytes] = set()
-        self._files = Inventory()
         self._full = full
         self._progress = progress
+        self._check = check
+        self._head = head
+
+        # The segment that reaches the greatest height, and what it ends with.
         self._newest: ChainReader | None = None
+        self._newest_report: VerifyReport | None = None
         self._reach = 0
+        self._state: ChainState | None = None
+        self._vectors: dict[bytes, Vector] = {}
+
+        # The sum of all segments.
         self._first = 0
         self._blocks = 0
         self._rejected = 0
-        self._top: VerifyReport | None = None
-        self._vectors: dict[bytes, Vector] = {}
+        self._headers: set[bytes] = set()
+        self._files = Inventory()
+        self._warnings: list[str] = []
+
+        # Which models were recomputed, and why others were not.
         self._recomputed: set[int] = set()
         self._certificate_only: set[int] = set()
         self._gaps: dict[int, Gap] = {}
-        self._state: ChainState | None = None
+        self._missing = ""
+
+        # Which blocks no log covers.
+        self._has_log = True
+        self._logged_up_to = 0
         self._unlogged: set[int] = set()
         self._log_lost: set[int] = set()
-        self._logged_up_to = 0
-        self._has_log = True
-        self._missing = ""
-        self._warnings: list[str] = []
 
     def take(self, reader: ChainReader) -> bool:
-        """Verify the next segment and its joint. Return whether it reaches above all others."""
+        """Verify the next segment and its boundary. Return whether it reaches above all others."""
         if self._newest is None:
             self._begin(reader)
         else:
-            self._check_joint(self._newest, reader)
-        top = self._reach
-        base = self._vectors if reader.first == top else None
-        verification = Verification(reader, self._full, self._progress, base)
+            self._check_boundary(self._newest, reader)
+
+        base = self._vectors if reader.first == self._reach else None
+        verification = Verification(reader, full=self._full, progress=self._progress, base=base)
         report = verification.run()
+
         self._add(report)
         self._files = self._files.join(verification.build_inventory(self._check(reader)), reader.name)
         self._headers |= verification.headers & {self._head}
         self._missing = self._missing or verification.missing
         self._gaps |= verification.gaps
+
         reach = min(report.height, reader.height)
-        if self._top is not None and reach <= top:
+        if self._newest_report is not None and reach <= self._reach:
             return False
-        self._blocks += report.blocks_checked - max(0, top - report.first + 1)
+
+        overlap = max(0, self._reach - report.first + 1)
+        self._blocks += report.blocks_checked - overlap
         self._newest = reader
-        self._top = report
+        self._newest_report = report
         self._reach = reach
         self._state = verification.state
         self._vectors = verification.vectors
@@ -141,7 +171,7 @@ class _JoinedSegments:
         is_lost = reader.lost == range(1, reader.first)  # an unsigned manifest could name fewer blocks
         self._warnings += _describe_lost(reader) if is_lost else describe_beginning(reader)
 
-    def _check_joint(self, before: ChainReader, reader: ChainReader) -> None:
+    def _check_boundary(self, before: ChainReader, reader: ChainReader) -> None:
         """Check that ``reader`` belongs to the same chain as ``before`` and continues it."""
         chain = before.begin().chain
         actual = reader.begin().chain
@@ -151,6 +181,7 @@ class _JoinedSegments:
                 "CHAIN-1",
                 f"{reader.name} belongs to chain {actual.hex()[:12]}, but {before.name} to {chain.hex()[:12]}",
             )
+
         top = self._reach
         if reader.first > top + 1:
             missing = range(top + 1, reader.first)
@@ -164,6 +195,7 @@ class _JoinedSegments:
                 )
             self._warnings += _describe_lost(reader)
             return
+
         height = min(top, reader.height)
         if get_header_digest(before, height) != get_header_digest(reader, height):
             raise VerificationError(
@@ -171,11 +203,13 @@ class _JoinedSegments:
             )
 
     def _add(self, report: VerifyReport) -> None:
+        """Merge a segment's report. A block counts as logged if the log of any segment covers it."""
         logged = report.unlogged[0] - 1 if report.unlogged else report.height
         self._unlogged = {height for height in self._unlogged if not report.first <= height <= logged}
         self._unlogged.update(height for height in report.unlogged if height > self._logged_up_to)
         self._log_lost.update(height for height in report.log_lost if height > self._logged_up_to)
         self._logged_up_to = max(self._logged_up_to, logged)
+
         self._recomputed.update(report.recomputed)
         self._certificate_only.update(report.certificate_only)
         self._has_log &= report.has_log
@@ -183,12 +217,16 @@ class _JoinedSegments:
         self._warnings += report.warnings
 
     def build_report(self, others: Iterable[str]) -> VerifyReport:
-        """Return one report about all segments and the ``others`` beside them. **Raises** VerificationError."""
+        """Return one report about all segments and the ``others`` beside them.
+
+        Raises:
+            VerificationError: No segment has the expected head.
+        """
         require_head(self._headers, self._head)
-        top = self._top
-        assert top is not None
+        assert self._newest_report is not None
+
         report = dataclasses.replace(
-            top,
+            self._newest_report,
             files=build_inventory(others, ()).join(self._files),
             first=self._first,
             blocks_checked=self._blocks,
@@ -199,6 +237,7 @@ class _JoinedSegments:
             has_log=self._has_log,
             log_lost=tuple(sorted(self._log_lost)),
         )
+
         if self._state is not None:
             report = mark_forgotten(report, self._gaps, self._state)
         return dataclasses.replace(report, warnings=(*self._warnings, *describe_skipped(report, self._missing)))
@@ -209,6 +248,7 @@ def get_header_digest(reader: ChainReader, height: int) -> bytes:
     start = reader.checkpoint
     if start is not None and height == start.height - 1:
         return compute_header_digest(start.parent)
+
     block = reader.block(height)
     if block is None:
         raise VerificationError(height, "CHAIN-8", f"the block is missing in {reader.name}")

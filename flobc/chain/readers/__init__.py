@@ -2,9 +2,9 @@
 
 - ``directory``: a run's directory.
 - ``export``: an export, or a part of an archive.
-- ``remote``: ledgers, Kafka, or both, as in a running system.
-- ``offline``: the files of a stopped system.
-- ``stores``: the open stores of a run in this process.
+- ``remote_ledgers``: ledgers, Kafka, or both, as in a running system.
+- ``stopped_system``: the files of a stopped system.
+- ``in_process``: the open stores of a run in this process.
 """
 
 from __future__ import annotations
@@ -28,20 +28,22 @@ def open_chain(path: Path, *, watching: bool = False) -> ChainReader:
     Nothing is locked or changed, so the run or system may be in use.
 
     Args:
-        path: the directory or file.
-        watching: open a running system with ``watch_ledgers``, for a viewer that outlasts outages of the ledgers.
+        path: The directory or file.
+        watching: Open a running system with ``watch_ledgers``, for a viewer that outlasts outages of the ledgers.
 
     Returns:
         A reader, which the caller must close.
 
-    **Raises** DataError if there is no chain, or if its genesis is damaged; TransientError if the ledgers of a running
-    system do not answer.
+    Raises:
+        DataError: There is no chain, or its genesis is damaged.
+        TransientError: The ledgers of a running system do not answer.
     """
     try:
         if path.is_dir() and is_system_directory(path):
             return _open_system(path, watching=watching)
         if path.is_dir():
             return DirectoryReader(path)
+
         if not path.exists():
             raise DataError(f"There is no {path}; give a run's directory or a file made by: flobc chain export")
         if not zipfile.is_zipfile(path):

@@ -32,8 +32,8 @@ STUDY = "study.json"
 """The name of a study's proof in a directory, an export and a model's folder."""
 POLL_S = 0.5
 """Time between two checks of stored files for new blocks."""
-REST = 4
-MAX_REST_S = 5.0
+PAUSE_FACTOR = 4
+MAX_PAUSE_S = 5.0
 """After each check, wait 4 times as long as the check took, at most 5 s.
 
 Each check starts at the beginning of the log. Without this pause, a long log would keep a CPU core busy.
@@ -84,13 +84,14 @@ class ChainReader(ABC):
     has_log = True
     """Whether this kind of location stores the log. Ledgers do not, and neither do exports from them."""
     is_excerpt = False
-    """Whether the chain may have gone on after ``height`` was read. If so, the log can contain later blocks too."""
+    """Whether the chain may have grown after ``height`` was read. If so, the log can contain later blocks too."""
 
     def __init__(self, name: str, genesis: Genesis, height: int, checkpoint: Checkpoint | None = None) -> None:
         self.name = name
         self.genesis = genesis
         self.height = height
         self.checkpoint = checkpoint
+
         self.keys: Sequence[Identity] = ()
         self.secrets: Mapping[bytes, bytes] = {}
         self.end: Checkpoint | None = None
@@ -158,7 +159,8 @@ class ChainReader(ABC):
     def begin(self) -> ChainState:
         """Return the state of the chain before the first of ``records``.
 
-        **Raises** VerificationError if the checkpoint is not proved.
+        Raises:
+            VerificationError: The checkpoint is not proved.
         """
         return build_start_state(self.genesis, self.checkpoint)
 
@@ -177,11 +179,13 @@ class ChainReader(ABC):
     def find_configuration(self) -> Configuration:
         """Return the validators and params that are in force after the newest stored block.
 
-        **Raises** VerificationError if a reconfiguration is not certified.
+        Raises:
+            VerificationError: A reconfiguration is not certified.
         """
         block = self.block(self.height) if self.height else None
         if block is None or not (block.header.configured_at or block.header.next_configuration):
             return get_first_configuration(self.genesis)
+
         self.light_client.require_certified(block.header, block.certificate)
         return self.light_client.get_configuration(block.height + 1)
 
@@ -202,7 +206,11 @@ class ChainReader(ABC):
         return self.block(block.height) == block
 
     def require_block(self, height: int) -> Block:
-        """Return the unchecked block at this height. **Raises** DataError if it is not stored."""
+        """Return the unchecked block at this height.
+
+        Raises:
+            DataError: The block is not stored.
+        """
         block = self.block(height)
         if block is None:
             raise DataError(f"Block {height} is missing in {self.name}; use another ledger or copy of the chain.")
@@ -214,7 +222,8 @@ class ChainReader(ABC):
         Returns:
             A new reader, which the caller must close. This reader is unchanged.
 
-        **Raises** DataError if the chain is gone, or another chain has replaced it.
+        Raises:
+            DataError: The chain is gone, or another chain has replaced it.
         """
         reader = self._open_again()
         if reader.genesis != self.genesis:
@@ -233,7 +242,8 @@ class ChainReader(ABC):
     def read_first(self) -> int:
         """Return the height of the oldest block that is stored now.
 
-        **Raises** VerificationError if a ledger names a block that is not certified.
+        Raises:
+            VerificationError: A ledger names a block that is not certified.
         """
         with closing(self.reopen()) as reader:
             return reader.first
@@ -271,24 +281,29 @@ class ChainReader(ABC):
             bodies: whether to read the bodies. Without them, a ledger needs no request per block.
             states: whether to add the core state of each block to its body.
 
-        **Raises** DataError if a block is missing, or another chain has replaced the stored files; TransientError if no
-        ledger answers. The caller can follow again from the next height.
+        Raises:
+            DataError: A block is missing, or another chain has replaced the stored files.
+            TransientError: No ledger answers. The caller can follow again from the next height.
         """
         replay = _StateReplay()
         while not self._closed.is_set():
             start_s = time.thread_time()
             with closing(self.reopen()) as reader:
-                cores = replay.advance(reader) if bodies and states and reader.height >= height else {}
+                needs_cores = bodies and states and reader.height >= height
+                cores = replay.advance(reader) if needs_cores else {}
                 for number in range(max(height, reader.first), reader.height + 1):
                     block = reader.require_block(number)
                     yield SeenBlock(block if bodies else replace(block, body=EMPTY_BODY), cores.pop(number, None))
                 height = max(height, reader.height + 1)
-            self._closed.wait(max(POLL_S, min(REST * (time.thread_time() - start_s), MAX_REST_S)))
+
+            pause_s = min(PAUSE_FACTOR * (time.thread_time() - start_s), MAX_PAUSE_S)
+            self._closed.wait(max(POLL_S, pause_s))
 
     def follow_blocks(self, height: int) -> Iterator[Block]:
         """Yield the blocks of ``follow`` with their bodies.
 
-        **Raises** DataError, also if only a block's body is missing.
+        Raises:
+            DataError: A block is missing, or only its body.
         """
         for seen in self.follow(height):
             if seen.missing is not None:
@@ -301,7 +316,11 @@ class ChainReader(ABC):
 
 
 def build_start_state(genesis: Genesis, checkpoint: Checkpoint | None) -> ChainState:
-    """Return the state at a checkpoint, or else at the genesis. **Raises** VerificationError if it is not proved."""
+    """Return the state at a checkpoint, or else at the genesis.
+
+    Raises:
+        VerificationError: The checkpoint is not proved.
+    """
     return build_initial_state(genesis) if checkpoint is None else resume(genesis, checkpoint)
 
 
@@ -317,10 +336,12 @@ class _StateReplay:
         """Apply the records added since the last call. Return the core states of the reader's new blocks by height."""
         if self._state is None:
             self._state = reader.begin()
+
         for step in fold_log(self._state, itertools.islice(reader.records(), self._records, None)):
             self._records += 1
             self._state = step.after
             if step.closed is not None:
                 self._cores[step.closed.height] = step.after.core
+
         # A round closes before its block is stored, so the newest state may have to wait for the next call.
         return {height: self._cores.pop(height) for height in list(self._cores) if height <= reader.height}

@@ -13,26 +13,36 @@ from flobc.protocol.genesis import get_chain_id
 
 
 def load_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
-    """Let the chain's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
+    """Let a reader decrypt the chain's updates with the files that the user gave, if any.
 
-    ``--secrets`` can be a directory of a validator. It can also be a file for an auditor, and ``--key`` is then the
-    auditor's key.
+    Args:
+        reader: The reader, whose ``keys`` and ``secrets`` are replaced.
+        key_file: The user's ``--key``: a validator's key, or the auditor's if ``secrets`` is a file.
+        secrets: The user's ``--secrets``: a directory of a validator, or a file for an auditor.
 
-    **Raises** DataError if a file is missing or damaged, and UsageError if it does not belong to this chain or key.
+    Returns:
+        The same reader.
+
+    Raises:
+        DataError: A file is missing or damaged.
+        UsageError: A file does not belong to this chain or key.
     """
     key = None if key_file is None else load_key_file(key_file)
     chain = get_chain_id(reader.genesis)
+
     if secrets is not None and not secrets.is_dir():
         if key is None:
             raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
         reader.keys = ()
         reader.secrets = load_grant(secrets, chain, key)
         return reader
+
     if key is not None and not _was_validator(reader, key.public_key):
         raise UsageError(
             f"The key in {key_file} is not one of this chain's validators, and only they can read the updates."
         )
-    reader.keys = reader.keys if key is None else (key,)
+    if key is not None:
+        reader.keys = (key,)
     if secrets is not None:
         reader.secrets = StoredSecrets([secrets], chain)
     return reader

@@ -40,7 +40,8 @@ class DirectoryReader(ChainReader):
     A run stores each block after the log record that commits the block. Therefore this class reads the newest height
     first and the size of the log afterwards. So the log covers all blocks.
 
-    **Raises** DataError if the directory contains no run, or if the genesis is invalid.
+    Raises:
+        DataError: The directory contains no run, or the genesis is invalid.
     """
 
     def __init__(self, root: Path) -> None:
@@ -48,63 +49,69 @@ class DirectoryReader(ChainReader):
         is_genesis_only = (root / "initial").is_dir() and not is_run_directory(root)
         genesis = load_genesis_file(root / "genesis") if is_genesis_only else load_genesis(root)
         super().__init__(str(root), require_usable(genesis, str(root)), load_height(root))
+
         self._root = root
         log = root / "log"
         self._log_bytes = log.stat().st_size if log.exists() else 0
         self._payloads = FilePayloads(root / "payloads")
         self._models = FileModels(root / ("initial" if is_genesis_only else "models"), 4 * self.genesis.model.size)
+
         with suppress(DataError):  # only --full needs the keys, and says so if they are missing
             self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
 
     @contextmanager
-    def _damage_named(self) -> Iterator[None]:
+    def _reporting_damage(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
             raise DataError(f"Cannot read the run in {self.name} ({error}); check permissions and disk.") from error
 
     def records(self) -> Iterator[bytes]:
-        """Yield the log's records. Skip an incomplete last record. **Raises** DataError if a record is damaged."""
+        """Yield the log's records. Skip an incomplete last record.
+
+        Raises:
+            DataError: A record is damaged.
+        """
         path = self._root / "log"
         if not self._log_bytes:
             return
-        with self._damage_named(), open_regular(path) as file:
+        with self._reporting_damage(), open_regular(path) as file:
             reader = LogReader(file, self._log_bytes, path)
             yield from reader
             self.torn_bytes = reader.torn_bytes
 
     def block(self, height: int) -> Block | None:
         """Return the stored block at this height, or None."""
-        with self._damage_named():
+        with self._reporting_damage():
             return read_block(self._root / "blocks", height) if 1 <= height <= self.height else None
 
     def has_block(self, block: Block) -> bool:
         """Return whether this block is stored."""
-        with self._damage_named():
+        with self._reporting_damage():
             path = get_block_path(self._root / "blocks", block.height)
             return block.height <= self.height and read_regular(path, MAX_BLOCK_BYTES) == encode(block)
 
     def payload(self, update: bytes) -> Payload | None:
         """Return the stored payload of an update, or None."""
-        with self._damage_named():
+        with self._reporting_damage():
             return self._payloads.get(update)
 
     def encoded_model(self, digest: bytes) -> memoryview | None:
         """Return a stored model as little-endian float32 bytes, or None."""
-        with self._damage_named(), suppress(FileNotFoundError):
+        with self._reporting_damage(), suppress(FileNotFoundError):
             return self._models.get_encoded(digest)
         return None
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a stored model, or None if it is missing. A run in progress may delete it at any time."""
-        with self._damage_named(), suppress(FileNotFoundError):
+        with self._reporting_damage(), suppress(FileNotFoundError):
             return self._models.get(digest)
         return None
 
     @cached_property
     def study_proof(self) -> bytes | None:
         """The encoded proof of the chain's study, or None."""
-        with self._damage_named():
+        with self._reporting_damage():
             return read_regular(self._root / STUDY, MAX_STUDY_BYTES)
 
     def list_files(self) -> Iterator[str]:
@@ -118,7 +125,7 @@ class DirectoryReader(ChainReader):
         """Return the test results by height. If a killed run left an incomplete line, that line is skipped."""
         if self.study_proof is not None:
             return {}
-        with self._damage_named():
+        with self._reporting_damage():
             tests = load_tests(self._root).items()
             return {
                 height: {name: value for name, value in report.values.items() if math.isfinite(value)}

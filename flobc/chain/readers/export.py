@@ -94,9 +94,15 @@ def get_model_entry(digest: bytes) -> str:
 
 
 class ExportReader(ChainReader):
-    """An export, opened for reading. ``open_file`` opens it if ``path`` is not a local file.
+    """An export, opened for reading.
 
-    **Raises** VersionError if the file has another version, and DataError if its manifest or genesis is damaged.
+    Args:
+        path: The zip file, or its name for messages if ``open_file`` is given.
+        open_file: Opens an export that is not a local file, such as a part in a bucket.
+
+    Raises:
+        VersionError: The file has another version.
+        DataError: Its manifest or genesis is damaged.
     """
 
     is_excerpt = True
@@ -105,20 +111,24 @@ class ExportReader(ChainReader):
         self.name = str(path)  # for the messages below
         self._open_file = open_file
         self._file = None if open_file is None else open_file()
-        with self._damage_named():
+        with self._reporting_damage():
             self._zip = zipfile.ZipFile(self._file or path)
         self._names = self._index()
+
         manifest = self._read_json(MANIFEST)
         if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
             raise DataError(f"{path} is not a {FORMAT} export; give a file made by: flobc chain export")
         read_format(FORMAT, manifest, self.name)
+
         genesis = require_usable(self._read_genesis(find_release(manifest)), self.name)
-        height = max((int(name[7:-6]) for name in self._names if _is_block_entry(name)), default=0)
+        height = max(map(_parse_block_height, self._names), default=0)
         super().__init__(self.name, genesis, height, self._read_checkpoint(CHECKPOINT))
+
         self.end = self._read_checkpoint(END)
         self.lost = self._read_lost(manifest.get("lost"))
         self.has_log = LOG in self._names or manifest.get("has_log") is not False
         self.secrets = self._read_secrets()
+
         if manifest.get("height") != self.height:
             raise DataError(
                 f"The export {path} should hold blocks up to height {manifest.get('height')}, but its newest "
@@ -138,7 +148,7 @@ class ExportReader(ChainReader):
         return names
 
     @contextmanager
-    def _damage_named(self, entry: str = "") -> Iterator[None]:
+    def _reporting_damage(self, entry: str = "") -> Iterator[None]:
         try:
             yield
         except _ZIP_ERRORS as error:
@@ -148,11 +158,11 @@ class ExportReader(ChainReader):
     def _read(self, entry: str) -> bytes | None:
         if entry not in self._names:
             return None
-        with self._damage_named(entry):
+        with self._reporting_damage(entry):
             return self._zip.read(entry)
 
     def _read_json(self, entry: str) -> Any:
-        with self._damage_named(entry):
+        with self._reporting_damage(entry):
             return json.loads(self._read(entry) or b"null")
 
     def _read_genesis(self, release: str | None) -> Genesis:
@@ -169,10 +179,11 @@ class ExportReader(ChainReader):
         return range(given[0], given[1] + 1)
 
     def _read_secrets(self) -> dict[bytes, bytes]:
-        with self._damage_named(SECRETS):
+        with self._reporting_damage(SECRETS):
             content = self._read_json(SECRETS) or {}
             if not isinstance(content, dict) or not all(isinstance(item, str) for item in content.values()):
                 raise ValueError("expected an object of hexadecimal numbers")
+
             secrets = {bytes.fromhex(update): bytes.fromhex(secret) for update, secret in content.items()}
             if any(len(secret) != SECRET_BYTES for secret in secrets.values()):
                 raise ValueError(f"expected secrets of {SECRET_BYTES} bytes")
@@ -189,10 +200,14 @@ class ExportReader(ChainReader):
         return f"{self.name}: {entry}"
 
     def records(self) -> Iterator[bytes]:
-        """Yield the log's records. Skip an incomplete last record. **Raises** DataError if a record is damaged."""
+        """Yield the log's records. Skip an incomplete last record.
+
+        Raises:
+            DataError: A record is damaged.
+        """
         if LOG not in self._names:
             return
-        with self._damage_named(LOG), self._zip.open(LOG) as file:
+        with self._reporting_damage(LOG), self._zip.open(LOG) as file:
             log = LogReader(file, self._zip.getinfo(LOG).file_size, self._label(LOG))
             yield from log
             self.torn_bytes = log.torn_bytes
@@ -225,7 +240,11 @@ class ExportReader(ChainReader):
         return None if data is None else decode_model(data, self._label(entry))
 
     def read_kept_best(self) -> BestModel | None:
-        """Return the unchecked headers of a best model that is older than the blocks. **Raises** DataError."""
+        """Return the unchecked headers of a best model that is older than the blocks.
+
+        Raises:
+            DataError: Their entry is damaged.
+        """
         data = self._read(BEST)
         try:
             return None if data is None else decode(BestModel, data)
@@ -236,7 +255,7 @@ class ExportReader(ChainReader):
         """Return the test results by height."""
         if self.study_proof is not None:
             return {}
-        with self._damage_named(TESTS):
+        with self._reporting_damage(TESTS):
             content = self._read_json(TESTS) or {}
             if not isinstance(content, dict) or not all(map(_has_finite_values, content.values())):
                 raise ValueError("expected finite numbers by height and name")
@@ -252,7 +271,7 @@ class ExportReader(ChainReader):
         return self._names
 
     def has_other_bytes(self) -> bool:
-        """Return whether the file has other room before, between or after its entries than FLoBC's own files have."""
+        """Return whether the file has bytes before, between or after its entries that FLoBC would not have written."""
         offset = 0
         index_bytes = _END_BYTES
         for entry in self._zip.infolist():
@@ -260,11 +279,14 @@ class ExportReader(ChainReader):
                 return True
             name_bytes = len(entry.filename.encode())
             offset += _LOCAL_HEADER_BYTES + name_bytes + entry.file_size
+
             # The index has a field of 4 bytes and these numbers of 8 bytes, if any is too large for its usual place.
             large = sum(each > _ZIP64_LIMIT for each in (entry.header_offset, entry.file_size, entry.compress_size))
             index_bytes += _INDEX_HEADER_BYTES + name_bytes + (4 + 8 * large if large else 0)
+
         if offset > _ZIP64_LIMIT or len(self._names) >= 2**16:
             index_bytes += _ZIP64_END_BYTES
+
         size_bytes = Path(self.name).stat().st_size if self._file is None else self._file.seek(0, os.SEEK_END)
         return size_bytes != offset + index_bytes
 
@@ -283,6 +305,9 @@ def _has_finite_values(value: object) -> bool:
     return isinstance(value, dict) and all(isinstance(it, float) and math.isfinite(it) for it in value.values())
 
 
-def _is_block_entry(name: str) -> bool:
-    height = name[7:-6]
-    return height.isdecimal() and len(height) < _MAX_DIGITS and get_block_entry(int(height)) == name
+def _parse_block_height(name: str) -> int:
+    """Return the height in the name of a block's entry, or 0 for any other name."""
+    digits = name.removeprefix("blocks/").partition(".")[0]
+    if digits.isdecimal() and len(digits) < _MAX_DIGITS and get_block_entry(int(digits)) == name:
+        return int(digits)
+    return 0

@@ -11,13 +11,21 @@ from flobc.ports.topics import Entry, ReadableTopic
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
 
 READ_S = 5.0
-
-
 RETRY_S = 1.0
 
 
 def read_topic(topic: ReadableTopic, first: int, end: int) -> Iterator[bytes]:
-    """Yield a log's records from the offset ``first`` to below ``end``. **Raises** TransientError, DataError."""
+    """Yield a range of a log's records.
+
+    Args:
+        topic: The log, which has one partition.
+        first: The offset of the first record.
+        end: The offset after the last record.
+
+    Raises:
+        TransientError: Kafka stops sending records.
+        DataError: The records are deleted or damaged.
+    """
     topic.seek({0: first})
     position = first
     while position < end:
@@ -46,15 +54,23 @@ class TopicPayloads:
         self._batches: dict[int, list[Entry]] = {}
 
     def get(self, update: bytes) -> Payload | None:
-        """Return a payload whose chunks match the header's root, or None. **Raises** TransientError, DataError."""
+        """Return a payload whose chunks match the header's root, or None.
+
+        Raises:
+            TransientError: Kafka stops sending records.
+            DataError: The topic's records are damaged.
+        """
         if self._topic is None:
             self._topic = self._open_topic()
             self._ends = dict(self._topic.ends())
             self._find_headers(self._topic)
+
         places = self._places.get(update)
         if places is None:
             return None
-        return _assemble(update, self._read_batches(places)) or _assemble(update, self._read_from(self._topic, places))
+
+        payload = _assemble(update, self._read_batches(places))
+        return payload or _assemble(update, self._read_from(self._topic, places))
 
     def close(self) -> None:
         """Close the connection."""
@@ -70,7 +86,8 @@ class TopicPayloads:
 
     def _read_batches(self, places: dict[int, int]) -> Iterator[Entry]:
         for partition, offset in places.items():
-            if (batch := self._batches[partition])[0].offset <= offset:
+            batch = self._batches[partition]
+            if batch[0].offset <= offset:
                 yield from (entry for entry in batch if entry.offset >= offset)
 
     def _read_from(self, topic: ReadableTopic, places: dict[int, int]) -> Iterator[Entry]:
@@ -88,6 +105,7 @@ class TopicPayloads:
                     batches.setdefault(entry.partition, []).append(entry)
                 if entry.offset + 1 >= self._ends[entry.partition]:
                     missing.discard(entry.partition)
+
             self._batches |= batches
             for batch in batches.values():
                 yield from batch
@@ -97,8 +115,10 @@ def _assemble(update: bytes, entries: Iterable[Entry]) -> Payload | None:
     assembler = Assembler(lambda header: compute_update_id(header) == update)
     for entry in entries:
         record = read_record(entry.value)
-        if isinstance(record, UpdateHeader | UpdateChunk) and (payload := assembler.take(record)):
-            return payload
+        if isinstance(record, UpdateHeader | UpdateChunk):
+            payload = assembler.take(record)
+            if payload is not None:
+                return payload
     return None
 
 

@@ -47,8 +47,10 @@ class LedgerReader(ChainReader):
         ledger: the client to use, which this reader closes. By default, a new client connects to ``addresses``.
         pages: a second client for ``read_block``; see ``watch_ledgers``. With it, the snapshot has height 0.
 
-    **Raises** TransientError if no ledger answers; DataError if the ledgers' genesis is invalid; UsageError if a TLS
-    file cannot be read.
+    Raises:
+        TransientError: No ledger answers.
+        DataError: The ledgers' genesis is invalid.
+        UsageError: A TLS file cannot be read.
     """
 
     has_log = False
@@ -68,8 +70,10 @@ class LedgerReader(ChainReader):
         self._tls = tls
         self._ledger = ledger or LedgerClient(addresses, tls)
         self._pages = pages or self._ledger
+
         try:
-            genesis = genesis or (self._ledger.get_genesis() if isinstance(self._ledger, LedgerClient) else None)
+            if genesis is None and isinstance(self._ledger, LedgerClient):
+                genesis = self._ledger.get_genesis()
             super().__init__(name, require_usable(genesis, name), 0)
             if pages is None:
                 self.height = self.read_height()
@@ -77,6 +81,7 @@ class LedgerReader(ChainReader):
         except BaseException:
             self._close_clients()
             raise
+
         self._threads = ThreadPoolExecutor(BLOCKS_AHEAD, "flobc-blocks")
         self._ahead: dict[int, Future[Block | None]] = {}
         self._last = 0
@@ -84,7 +89,9 @@ class LedgerReader(ChainReader):
     def block(self, height: int) -> Block | None:
         """Return the recorded block at this height, or None.
 
-        **Raises** TransientError, also if the ledgers deleted the block after this reader was opened, and DataError.
+        Raises:
+            TransientError: No ledger answers, or the ledgers deleted the block after this reader was opened.
+            DataError: The block is damaged.
         """
         block = self._read_ahead(height)
         if block is None and self.first <= height <= self.height:
@@ -96,18 +103,21 @@ class LedgerReader(ChainReader):
         return block
 
     def _read_ahead(self, height: int) -> Block | None:
+        """Fetch a block. If blocks are read in order, also request the next ones."""
         is_next = height == self._last + 1
         self._last = height
         if not is_next:
             return self._ledger.get_block(height)
+
         for ahead in range(height, min(height + BLOCKS_AHEAD, self.height + 1)):
             if ahead not in self._ahead:
                 self._ahead[ahead] = self._threads.submit(self._ledger.get_block, ahead)
-        asked = self._ahead.pop(height, None)
-        return self._ledger.get_block(height) if asked is None else asked.result()
+
+        request = self._ahead.pop(height, None)
+        return self._ledger.get_block(height) if request is None else request.result()
 
     def model(self, digest: bytes) -> Vector | None:
-        """Return a model from the ledgers, or None. **Shapes**: (D,)."""
+        """Return a model of shape (D,) from the ledgers, or None."""
         return self._ledger.get_model(digest)
 
     def state(self, digest: bytes) -> bytes | None:
@@ -138,6 +148,7 @@ class LedgerReader(ChainReader):
         checkpoint = self._ledger.get_checkpoint()
         if checkpoint is None:
             return 1
+
         try:
             resume(self.genesis, checkpoint)
         except VerificationError:
@@ -169,16 +180,18 @@ class LedgerReader(ChainReader):
         if not bodies:
             yield from map(SeenBlock, self._ledger.follow(height))
             return
+
         fetch = partial(self._fetch, states=states)
         top = self.read_height()
         with ThreadPoolExecutor(FETCHERS, "flobc-follow") as executor:
             for start in range(height, top + 1, FOLLOW_BATCH):
                 yield from executor.map(fetch, range(start, min(start + FOLLOW_BATCH, top + 1)))
+
         for head in self._ledger.follow(max(height, top + 1)):
             yield fetch(head.height)
 
     def _fetch(self, height: int, *, states: bool) -> SeenBlock:
-        """Return a block, with an empty body if the body is not available. **Raises** TransientError, DataError."""
+        """Return a block, with an empty body if the body is not available."""
         missing = "the ledger has lost it"
         try:
             block = self._ledger.get_block(height)
@@ -187,6 +200,7 @@ class LedgerReader(ChainReader):
             missing = str(error)
         if block is not None:
             return SeenBlock(block, self._read_core(block) if states else None)
+
         heads = self._ledger.list_blocks(height, 1)
         if not heads:
             raise DataError(f"The ledger at {self.name} has lost block {height}; use another ledger.")
@@ -218,10 +232,20 @@ def watch_ledgers(
     genesis: Genesis | None = None,
     timeouts: Timeouts = FOLLOWING,
 ) -> LedgerReader:
-    """Return a reader for a viewer that runs for long, and that reports an outage instead of waiting for its end.
+    """Return a reader for a long-running viewer, which reports an outage instead of waiting for its end.
 
-    If ``genesis`` is given, no ledger has to answer yet. The reader's own snapshot is therefore of height 0: use
-    ``follow``, ``reopen`` and the methods ``read_...``. Arguments and errors are those of ``LedgerReader``.
+    The reader's own snapshot has height 0, so use ``follow``, ``reopen`` and the methods ``read_...``.
+
+    Args:
+        addresses: The ledgers as HOST:PORT.
+        tls: The files for mutual TLS, or None for plain connections.
+        genesis: The trusted genesis. If it is given, no ledger has to answer yet.
+        timeouts: How long the calls of ``follow`` wait and retry.
+
+    Raises:
+        TransientError: The genesis is not given, and no ledger answers.
+        DataError: The genesis is invalid.
+        UsageError: A TLS file cannot be read.
     """
     ledger = LedgerClient(addresses, tls, timeouts)
     return LedgerReader(addresses, tls, genesis, ledger, pages=LedgerClient(addresses, tls, ASKING))
@@ -230,37 +254,44 @@ def watch_ledgers(
 class KafkaLogReader(ChainReader):
     """Reads only a chain's log and models. Callers compute blocks and states from the log.
 
-    ``read`` returns the log's records, from ``checkpoint`` on if the log lacks its beginning. ``fetch`` returns the
-    model with the given digest, or None. ``close`` closes the connection to the log. ``best`` are the
-    headers of the best model, if the caller has them.
+    Args:
+        name: Where the log is stored, for messages.
+        genesis: The chain's genesis.
+        read_records: Yields the log's records, from ``checkpoint`` on if the log lacks its beginning.
+        fetch_model: Returns the model with a digest, or None.
+        close: Closes the connection to the log.
+        checkpoint: Where the records begin if older ones were deleted.
+        best: The headers of the best model, if the caller has them.
     """
 
     def __init__(
         self,
         name: str,
         genesis: Genesis,
-        read: Callable[[], Iterator[bytes]],
-        fetch: Callable[[bytes], Vector | None],
+        read_records: Callable[[], Iterator[bytes]],
+        fetch_model: Callable[[bytes], Vector | None],
+        *,
         close: Callable[[], None] = lambda: None,
         checkpoint: Checkpoint | None = None,
+        best: BestModel | None = None,
     ) -> None:
         super().__init__(name, genesis, 0, checkpoint)
-        self._read = read
-        self._fetch = fetch
+        self._read_records = read_records
+        self._fetch_model = fetch_model
         self._close = close
-        self.best: BestModel | None = None
+        self._best = best
 
     def read_kept_best(self) -> BestModel | None:
-        """Return ``best``."""
-        return self.best
+        """Return the unchecked headers of the best model, or None."""
+        return self._best
 
     def records(self) -> Iterator[bytes]:
         """Yield the log's records."""
-        return self._read()
+        return self._read_records()
 
     def model(self, digest: bytes) -> Vector | None:
-        """Return a model from ``fetch``, or None. **Shapes**: (D,)."""
-        return self._fetch(digest)
+        """Return a model of shape (D,), or None."""
+        return self._fetch_model(digest)
 
     def _open_again(self) -> ChainReader:
         raise UsageError(f"The log at {self.name} has no blocks to follow; give the ledger addresses.")
@@ -274,22 +305,34 @@ class KafkaLogReader(ChainReader):
 def open_kafka_log(
     settings: KafkaSettings,
     genesis: Genesis,
-    fetch: Callable[[bytes], Vector | None],
-    ask: Callable[[], Checkpoint | None] = lambda: None,
+    fetch_model: Callable[[bytes], Vector | None],
+    fetch_checkpoint: Callable[[], Checkpoint | None] = lambda: None,
+    best: BestModel | None = None,
 ) -> KafkaLogReader:
     """Open the chain's log in Kafka up to its current end.
 
-    If the log's beginning was deleted, ``ask`` returns a checkpoint of a ledger or validator.
+    Args:
+        settings: How to reach Kafka.
+        genesis: The chain's genesis, which determines the topic's name.
+        fetch_model: Returns the model with a digest, or None.
+        fetch_checkpoint: Returns a checkpoint of a ledger or validator. It is called only if the log's beginning was
+            deleted.
+        best: The headers of the best model, if the caller has them.
 
-    **Raises** TransientError if Kafka does not answer, does not have this log, or has just deleted the records after
-    the checkpoint. **Raises** DataError if the log's beginning was deleted and there is no checkpoint from which to
-    read the rest.
+    Returns:
+        A reader, which the caller must close.
+
+    Raises:
+        TransientError: Kafka does not answer, does not have this log, or has just deleted the records after the
+            checkpoint.
+        DataError: The log's beginning was deleted, and there is no checkpoint from which to read the rest.
     """
     topic = KafkaTopic(settings, get_topic_names(genesis)[0])
     try:
         start = topic.starts().get(0, 0)
         end = topic.ends().get(0, 0)
-        checkpoint = ask() if start else None
+
+        checkpoint = fetch_checkpoint() if start else None
         if checkpoint is not None and checkpoint.offset < start:
             raise TransientError(
                 f"Records of the log at {settings.address} were deleted while it was read; run the same command again.",
@@ -303,9 +346,16 @@ def open_kafka_log(
     except BaseException:
         topic.close(0)
         raise
+
     first = 0 if checkpoint is None else checkpoint.offset
     return KafkaLogReader(
-        settings.address, genesis, lambda: read_topic(topic, first, end), fetch, lambda: topic.close(0), checkpoint
+        settings.address,
+        genesis,
+        read_records=lambda: read_topic(topic, first, end),
+        fetch_model=fetch_model,
+        close=lambda: topic.close(0),
+        checkpoint=checkpoint,
+        best=best,
     )
 
 
@@ -315,8 +365,16 @@ class RemoteReader(LedgerReader):
     Payloads are read from Kafka, as long as it keeps them. This class reads the newest height first and the end of the
     log afterwards. So the log covers all blocks.
 
-    **Raises** TransientError if no ledger answers, DataError if the ledgers' genesis is invalid, and UsageError if a
-    TLS file cannot be read.
+    Args:
+        addresses: The ledgers as HOST:PORT.
+        tls: The files for mutual TLS with the ledgers, or None for plain connections.
+        kafka: How to reach Kafka. It is first contacted when the log or a payload is read.
+        genesis: The trusted genesis. By default, a ledger's is used.
+
+    Raises:
+        TransientError: No ledger answers.
+        DataError: The ledgers' genesis is invalid.
+        UsageError: A TLS file cannot be read.
     """
 
     has_log = True
@@ -341,7 +399,7 @@ class RemoteReader(LedgerReader):
         return KafkaTopic(self._kafka, get_topic_names(self.genesis)[0])
 
     def get_log_id(self) -> bytes:
-        """Return the id of the log's topic. **Raises** TransientError."""
+        """Return the id of the log's topic."""
         if self._log_id is None:
             topic = self._open_log()
             self._log_id = topic.topic_id
@@ -349,7 +407,7 @@ class RemoteReader(LedgerReader):
         return self._log_id
 
     def get_log_start(self) -> int:
-        """Return the offset of the oldest record in Kafka. **Raises** TransientError."""
+        """Return the offset of the oldest record in Kafka."""
         topic = self._open_log()
         try:
             return topic.starts().get(0, 0)
@@ -357,13 +415,15 @@ class RemoteReader(LedgerReader):
             topic.close(0)
 
     def records(self) -> Iterator[bytes]:
-        """Yield the log's records up to its current end. **Raises** TransientError, DataError."""
+        """Yield the log's records up to its current end."""
         return self.records_from(0 if self.checkpoint is None else self.checkpoint.offset)
 
     def records_from(self, offset: int) -> Iterator[bytes]:
         """Yield the records from this offset up to the log's current end.
 
-        **Raises** TransientError, also if ledgers delete these records at the same time, and DataError.
+        Raises:
+            TransientError: Kafka does not answer, or ledgers delete these records at the same time.
+            DataError: The records cannot be read for another reason.
         """
         topic = self._open_log()
         try:
@@ -379,7 +439,7 @@ class RemoteReader(LedgerReader):
             topic.close(0)
 
     def payload(self, update: bytes) -> Payload | None:
-        """Return an update's payload from Kafka, or None. **Raises** TransientError, DataError."""
+        """Return an update's payload from Kafka, or None."""
         return self._topic_payloads.get(update)
 
     def close(self) -> None:
@@ -391,7 +451,9 @@ class RemoteReader(LedgerReader):
 class SystemReader(RemoteReader):
     """Reads the chain of a system that ``flobc up`` started.
 
-    **Raises** DataError if no system was started in this directory, TransientError if no ledger answers.
+    Raises:
+        DataError: No system was started in this directory.
+        TransientError: No ledger answers.
     """
 
     def __init__(self, root: Path) -> None:
@@ -412,6 +474,6 @@ class SystemReader(RemoteReader):
         return find_payload(self._root, update) or super().payload(update)
 
     def model(self, digest: bytes) -> Vector | None:
-        """Return a model from the ledgers or from a validator's directory, or None. **Shapes**: (D,)."""
+        """Return a model of shape (D,) from the ledgers or from a validator's directory, or None."""
         model = super().model(digest)
         return find_model(self._root, digest) if model is None else model

@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
@@ -46,7 +47,8 @@ _MAX_CHECKPOINT_BYTES = 1 << 28
 class OfflineReader(ChainReader):
     """Reads the chain of a system that ``flobc up`` started and that is not running now.
 
-    **Raises** DataError if the directory has no chain, or if Kafka's files are damaged or incomplete.
+    Raises:
+        DataError: The directory has no chain, or Kafka's files are damaged or incomplete.
     """
 
     def __init__(self, root: Path) -> None:
@@ -56,8 +58,11 @@ class OfflineReader(ChainReader):
         self._start = log.starts()[0]
         self._end = log.ends()[0]
         self._log_id = log.topic_id
-        checkpoint, self._blocks, self._state = _read_chain(root, self._log_id, self._start, self._end)
-        super().__init__(str(root), genesis, max(self._blocks, default=0), checkpoint)
+
+        chain = _replay_log(root, self._log_id, self._start, self._end)
+        self._blocks = chain.blocks
+        self._state = chain.state
+        super().__init__(str(root), genesis, max(chain.blocks, default=0), chain.checkpoint)
         self._require_sealed()
 
         self.keys = load_validator_keys(root)
@@ -68,7 +73,7 @@ class OfflineReader(ChainReader):
         return _open_topic(self._root, get_topic_names(self.genesis)[0])
 
     def _require_sealed(self) -> None:
-        """Check that the log has every block that a validator of this system saw. **Raises** DataError."""
+        """Check that the log has every block that a validator of this system saw."""
         sealed = find_sealed_height(self._root, get_chain_id(self.genesis))
         if self.height < sealed - 1:  # a validator seals a block only after the block before was certified
             raise DataError(
@@ -85,11 +90,11 @@ class OfflineReader(ChainReader):
         return self._start
 
     def records(self) -> Iterator[bytes]:
-        """Yield the log's records. **Raises** DataError if a record is damaged."""
+        """Yield the log's records."""
         return self.records_from(0 if self.checkpoint is None else self.checkpoint.offset)
 
     def records_from(self, offset: int) -> Iterator[bytes]:
-        """Yield the log's records from this offset on. **Raises** DataError if a record is damaged."""
+        """Yield the log's records from this offset on."""
         return read_topic(self._open_log(), offset, self._end)
 
     def block(self, height: int) -> Block | None:
@@ -106,7 +111,7 @@ class OfflineReader(ChainReader):
         return find_payload(self._root, update) or self._topic_payloads.get(update)
 
     def model(self, digest: bytes) -> Vector | None:
-        """Return a model from a validator's folder, or None. **Shapes**: (D,)."""
+        """Return a model of shape (D,) from a validator's folder, or None."""
         return find_model(self._root, digest)
 
     def read_kept_best(self) -> BestModel | None:
@@ -118,7 +123,12 @@ class OfflineReader(ChainReader):
 
 
 def open_system(root: Path) -> ChainReader:
-    """Open a system's chain: at its services if it is running, else in its files. **Raises** like their readers."""
+    """Open a system's chain: at its services if it is running, else in its files.
+
+    Raises:
+        DataError: The directory has no chain, or its files are damaged.
+        TransientError: The ledgers of a running system do not answer.
+    """
     return SystemReader(root) if is_served(root) else OfflineReader(root)
 
 
@@ -126,46 +136,62 @@ def _open_topic(root: Path, name: str) -> StoredTopic:
     return StoredTopic(root / "kafka" / "data", name)
 
 
-@functools.lru_cache(maxsize=1)
-def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkpoint | None, dict[int, bytes], bytes]:
-    """Return the checkpoint where the log begins, if it lacks older records, and the encoded blocks by height.
+@dataclass(frozen=True)
+class _ReplayedChain:
+    """What the log of a stopped system gives.
 
-    The last item is the encoded core state of the newest block. The explorer opens the chain again for every page, so
-    the result is kept until the log changes.
+    Attributes:
+        checkpoint: Where the log begins, if it lacks older records.
+        blocks: The encoded blocks by height.
+        state: The encoded core state of the newest block.
     """
+
+    checkpoint: Checkpoint | None
+    blocks: dict[int, bytes]
+    state: bytes
+
+
+# The explorer opens the chain again for every page, so the result is cached until the log changes.
+@functools.lru_cache(maxsize=1)
+def _replay_log(root: Path, log_id: bytes, start: int, end: int) -> _ReplayedChain:
+    """Compute the blocks from the records of the log, whose offsets are from ``start`` to below ``end``."""
     genesis = require_usable(load_genesis(root), str(root))
     checkpoint = _load_checkpoint(root, log_id, start) if start else None
-    log = _open_topic(root, get_topic_names(genesis)[0])
-    records = read_topic(log, 0 if checkpoint is None else checkpoint.offset, end)
-    state = build_start_state(genesis, checkpoint)
-    closed = state.core
-    newest = state.core
-    blocks: dict[int, bytes] = {}
     first = 0 if checkpoint is None else checkpoint.offset
+    records = read_topic(_open_topic(root, get_topic_names(genesis)[0]), first, end)
+    state = build_start_state(genesis, checkpoint)
+
+    # A header commits to the state at which its round closed, not to the one at which it was certified.
+    closed_core = state.core
+    newest_core = state.core
+    blocks: dict[int, bytes] = {}
     keeper = CheckpointKeeper(log_id)
     is_recovered = False
     for offset, step in enumerate(fold_log(state, records), first + 1):
         keeper.take(step, offset)
         is_recovered |= step.is_recovery
+
         if step.committed is not None:
             if is_recovered:  # the log lacks the blocks before this one
                 checkpoint = keeper.last
                 blocks.clear()
                 is_recovered = False
             blocks[step.committed.height] = encode(step.committed)
-            newest = closed
+            newest_core = closed_core
         if step.closed is not None:
-            closed = step.after.core
-    return checkpoint, blocks, encode(newest)
+            closed_core = step.after.core
+
+    return _ReplayedChain(checkpoint, blocks, encode(newest_core))
 
 
 def _load_checkpoint(root: Path, log_id: bytes, start: int) -> Checkpoint:
-    """Return the checkpoint that ``flobc down`` stored. **Raises** DataError if there is none for this log."""
+    """Return the checkpoint that ``flobc down`` stored for this log."""
     data = read_regular(root / CHECKPOINT, _MAX_CHECKPOINT_BYTES)
     with suppress(RemoteProtocolError):
         checkpoint = None if data is None else decode(Checkpoint, data)
         if checkpoint is not None and checkpoint.offset >= start and checkpoint.log_id == log_id:
             return checkpoint
+
     raise DataError(
         f"The blocks of the stopped system in {root} cannot be read, because old records of its log were deleted and "
         f"it was not stopped with flobc down; start it with: flobc up --dir {root}"
