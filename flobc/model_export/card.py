@@ -38,40 +38,55 @@ def build_card(
     reader: ChainReader,
     manifest: Mapping[str, Any],
     results: Sequence[Mapping[str, Any]] | str,
-    begun: str,
+    library_card: str,
     sites: Sequence[SiteNodes],
 ) -> str:
-    """Return the card in Markdown. ``begun`` is the card that the model's library has written, or empty.
+    """Return the model card in Markdown.
 
-    ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none. ``sites`` are
-    those of a run; a study names its own.
-    **Raises** like ``build_card_section``.
+    Args:
+        reader: The model's chain.
+        manifest: The model's manifest, which says which block it belongs to.
+        results: Rows with ``site``, ``examples`` and metrics, or the reason why there are none.
+        library_card: The card that the model's library has written, or an empty text. It is kept in the new one.
+        sites: The sites of a run. A study names its own.
+
+    Raises:
+        FlobcError: The blocks from which contributions are computed are damaged or invalid.
     """
+    height = manifest["height"]
     annotations = read_annotations(reader)
-    metadata = _METADATA.match(begun)
-    start = metadata.end() if metadata else 0
-    opening = (
-        f"# Model of height {manifest['height']}\n\nThis model was trained with FLoBC on the chain "
+    study = annotations.study
+
+    # Front matter is only recognised at the top of a file.
+    front_matter = _METADATA.match(library_card)
+    text_start = front_matter.end() if front_matter else 0
+    sections = [
+        library_card[:text_start],
+        f"# Model of height {height}\n\nThis model was trained with FLoBC on the chain "
         f"`{manifest['chain']}`, whose task is `{manifest['task']}`. The file `flobc.json` contains its certificate. "
-        "Check this folder with `flobc verify`."
-    )
-    sections = (
-        begun[:start],
-        opening,
-        "" if annotations.study is None else _describe_study(annotations.study),
-        _describe_sites(reader, annotations.sites or sites, manifest["height"]),
-        "The chain does not certify the names of the sites." if sites and annotations.study is None else "",
-        begun[start:],
-        _describe_outputs(manifest.get("encoding", {})),
-        _describe_results(results, manifest["task"])
-        if annotations.study is None
-        else _describe_study_results(reader, annotations),
-        _describe_validation(reader, manifest["height"]),
+        "Check this folder with `flobc verify`.",
+    ]
+
+    if study is not None:
+        sections.append(_describe_study(study))
+    sections.append(_describe_sites(reader, annotations.sites or sites, height))
+    if sites and study is None:
+        sections.append("The chain does not certify the names of the sites.")
+
+    sections.append(library_card[text_start:])
+    sections.append(_describe_outputs(manifest.get("encoding", {})))
+    if study is None:
+        sections.append(_describe_results(results, manifest["task"]))
+    else:
+        sections.append(_describe_study_results(reader, annotations))
+
+    sections += [
+        _describe_validation(reader, height),
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
-        _describe_trainers(reader, manifest["height"], annotations),
-        build_card_section(reader, manifest["height"], _label_nodes(annotations)),
-    )
+        _describe_trainers(reader, height, annotations),
+        build_card_section(reader, height, _label_nodes(annotations)),
+    ]
     return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
 
 
@@ -83,10 +98,12 @@ def _describe_study(study: StudySummary) -> str:
         f"This model is from the study {study.name} of the federation {study.federation}. The site {study.proposer} "
         f"proposed it for this purpose: {purpose}",
         f"These sites consented to its code and settings, each with its data set {study.dataset}: {members}.",
-        f"Invited, but not taking part: {', '.join(study.not_taking_part)}." if study.not_taking_part else "",
-        _HOW_TO_CHECK,
     ]
-    return "\n\n".join(filter(None, paragraphs))
+    if study.not_taking_part:
+        paragraphs.append(f"Invited, but not taking part: {', '.join(study.not_taking_part)}.")
+    paragraphs.append(_HOW_TO_CHECK)
+
+    return "\n\n".join(paragraphs)
 
 
 def add_ends(card: str, ends: Iterable[tuple[str, str]]) -> str:
@@ -100,11 +117,15 @@ def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int
     table = read_site_table(reader, sites, height)
     if table is None:
         return ""
+
     cells = "\n".join(build_table(*list_cells(table)))
+    paragraphs = ["## Sites", describe_cells(table), cells, *list_site_warnings(table)]
+
     params = reader.light_client.get_configuration(height).params
     note = describe_site_scores(params, sum(site.validator is not None for site in sites))
-    notes = [f"{note.capitalize()}."] if note else []
-    return "\n\n".join(["## Sites", describe_cells(table), cells, *list_site_warnings(table), *notes])
+    if note:
+        paragraphs.append(f"{note.capitalize()}.")
+    return "\n\n".join(paragraphs)
 
 
 def _describe_outputs(encoding: Mapping[str, Any]) -> str:
@@ -128,6 +149,7 @@ def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> 
             f"## Results\n\nThe export measured nothing, because {results}. Measure the model on new data with "
             "`flobc model evaluate`."
         )
+
     opening = "The export measured this model on the run's test set. The chain does not certify them."
     kind, _, options = task.partition(":")
     if kind == PREFIX and parse_data_name(options).start_from:
@@ -135,7 +157,9 @@ def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> 
             " The run started from an earlier model. If that model was trained on examples of this test set, the "
             "results are too good."
         )
-    table = "\n".join(build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results)))
+
+    rows = [[_show(value) for value in row.values()] for row in results]
+    table = "\n".join(build_table(list(results[0]), rows))
     return f"## Results\n\n{opening}\n\n{table}"
 
 
@@ -150,15 +174,16 @@ def _describe_study_results(reader: ChainReader, annotations: Annotations) -> st
 def _describe_validation(reader: ChainReader, height: int) -> str:
     if height >= reader.height:
         return "The chain has no figures of this model, because only the next block states them."
+
     try:
         child = reader.require_block(height + 1)
         reader.light_client.require_link(child.header, child.certificate, child.header.parent, height + 1)
     except FlobcError:
         return f"The export could not read block {height + 1}, which has the validators' figures of this model."
-    figures = ", ".join(
-        f"{name} {_show(value)}" for name, value in read_header_metrics(reader.genesis, child.header).items()
-    )
-    return f"Block {height + 1} certifies these medians of this model on the validators' data: {figures or 'none'}."
+
+    metrics = read_header_metrics(reader.genesis, child.header)
+    medians = ", ".join(f"{name} {_show(value)}" for name, value in metrics.items())
+    return f"Block {height + 1} certifies these medians of this model on the validators' data: {medians or 'none'}."
 
 
 def _show(value: Any) -> str:
@@ -169,10 +194,11 @@ def _show(value: Any) -> str:
 
 def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
     configuration = reader.find_configuration()
-    read = describe_params(configuration.params)
-    rules = [(name, value) for name, value in read.items() if name.partition(".")[0] in _RULES]
+    params = describe_params(configuration.params)
+    rules = [(name, value) for name, value in params.items() if name.partition(".")[0] in _RULES]
     training = json.loads(configuration.training)
     rules.append(("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)))
+
     table = "\n".join(build_table(("parameter", "value"), rules))
     return (
         f"## Rules\n\nThe block needed the seals of {manifest['quorum']} of {len(manifest['validators'])} validators. "
@@ -193,11 +219,13 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
         attendance = read_attendance(reader, height)
     except FlobcError:
         return f"## Trainers\n\nThe export could not read the state of block {height}, which says who took part."
+
     opening = (
         f"## Trainers\n\nAt block {height}, {attendance.taking_part} of {len(attendance.trainers)} trainers took part."
     )
     if not attendance.absences:
         return opening
+
     rows = [
         (labels.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
         for item in attendance.absences
@@ -210,6 +238,7 @@ def _describe_privacy(reader: ChainReader) -> str:
     spent = read_spending(reader)
     readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
     opening = f"## Privacy\n\nThe updates were {readers}."
+
     if not spent:
         return f"{opening} The chain has no differential privacy, so the model may reveal training examples."
     return (

@@ -86,19 +86,28 @@ def export_model(
     *,
     encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """Write the model of ``height`` (default: the newest) to ``out`` and return its manifest.
+    """Write a certified model as three files.
 
-    Three files are written:
-
-    - ``NAME.safetensors`` (``out``): the tensors. Frozen tensors are included only if the chain's ``task`` is given.
-      They are checked against their digests. If the only one is the data's ``encoding``, that can be given instead.
+    - ``NAME.safetensors``: the tensors.
     - ``NAME.vector``: the flat vector, from which the chain computes the model's digest.
-    - ``NAME.json``: the manifest. For a model of a person's own data, it says how inputs are encoded.
+    - ``NAME.json``: the manifest. For a model of a user's own data, it says how inputs are encoded.
 
-    If the model is not stored, it is recomputed from payloads, unless ``rebuild`` is False.
+    Args:
+        reader: The model's chain.
+        out: The path of ``NAME.safetensors``. The other two files are written beside it.
+        height: The model's block; by default the newest.
+        force: Whether to replace existing files.
+        rebuild: Whether to recompute the model from payloads if it is not stored.
+        task: The chain's task. Only with it are frozen tensors included, after a check of their digests.
+        encoding: The encoding of the data. It replaces ``task`` if it is the only frozen tensor.
 
-    **Raises** UsageError if the height is invalid, or if a file exists and ``force`` is not set. **Raises** DataError
-    if the model is neither stored nor recomputable, and VerificationError if a block or model is invalid.
+    Returns:
+        The manifest.
+
+    Raises:
+        UsageError: The height is invalid, or a file exists and ``force`` is not set.
+        DataError: The model is neither stored nor recomputable.
+        VerificationError: A block or a model is invalid.
     """
     if out.suffix != ".safetensors":
         raise UsageError(f"The file name {out.name} does not end in .safetensors; choose one that does.")
@@ -106,17 +115,19 @@ def export_model(
     manifest_file = out.with_suffix(".json")
     for path in (out, vector_file, manifest_file):
         require_free(path, force)
-    block, model = _load_model(reader, height, rebuild)
+
+    block, model = _load_model(reader, height, rebuild=rebuild)
     tensors = _encode_tensors(reader.genesis, model, task, encoding)
     manifest = _build_manifest(reader, block, task, encoding)
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
         vector_file.name: sha256(encode_model(model)).hexdigest(),
     }
+
     with writing(out):
         write_atomically(vector_file, [encode_model(model)])
         write_atomically(out, [tensors])
-        write_atomically(manifest_file, [json.dumps(manifest, indent=2).encode(), b"\n"])
+        _write_manifest(manifest_file, manifest)
     return manifest
 
 
@@ -131,68 +142,106 @@ def export_folder(
     sites: Sequence[SiteNodes] = (),
     study_folder: Path | None = None,
 ) -> dict[str, Any]:
-    """Write the model of ``height`` as a folder. Return the manifest.
+    """Write a certified model as a folder that proves itself. After an error, there is no incomplete folder.
 
     If the model's library has a folder format, the folder has this format. Otherwise it contains the file
-    ``model.safetensors``. It also contains the genesis, the blocks, and ``flobc.vector`` and ``flobc.json``, the vector
-    and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``splits``, it
-    also has the results on their test set; a text in their place says why there are none. After an error, there is no
-    incomplete folder. The card has the table of a run's ``sites``, or of a study's.
+    ``model.safetensors``. It also contains the genesis, the blocks, the model card ``README.md``, and ``flobc.vector``
+    and ``flobc.json``, which are the vector and the manifest of :func:`export_model`.
 
-    With ``key``, the folder is signed (:mod:`flobc.model_export.signature`). If the reader has a study's
-    proof, the folder also proves who consented. With the ``study_folder``, it proves who finished or withdrew.
+    Args:
+        reader: The model's chain. If it has a study's proof, the folder also proves who consented.
+        out: The folder, which must be missing or empty.
+        height: The model's block; by default the newest.
+        task: The chain's task, which saves the model in its library's format and measures it.
+        key: A PEM file with which the folder is signed (:mod:`flobc.model_export.signature`).
+        splits: The data on whose test set the card reports results, or a text that says why there are none.
+        sites: The sites of a run, for the card's table. A study names its own.
+        study_folder: The folder of the chain's study. With it, the export proves who finished or withdrew.
 
-    **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty, the key cannot be used, the
-    study's proof is invalid, or the folder loads as another model.
+    Returns:
+        The manifest.
+
+    Raises:
+        UsageError: ``out`` is not empty, the height, the key or the study's proof is invalid, or the folder loads as
+            another model.
+        DataError: The model is neither stored nor recomputable.
+        VerificationError: A block or a model is invalid.
     """
     require_new(out)
     study = find_study(reader)
     block, model = _load_model(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, task)
+
+    # Measure first, because saving frees the task's base model.
     results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
-    if task is not None and isinstance(splits, Splits):  # first, because saving frees the task's base model
+    if task is not None and isinstance(splits, Splits):
         validate_same_model(task, reader.genesis)
         results = measure_all(task, model, splits.test, splits.test_groups)
+
     with new_directory(out) as partial:
         if task is not None and has_capability(task, ExportableTask):
             task.save_folder(model, reader.genesis.model, partial)
         else:
-            write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
+            write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, task=None)])
         if study is not None and reader.study_proof is not None:
             write_study(study, reader.study_proof, partial)
+
         card = partial / CARD
-        begun = card.read_text(encoding="utf-8") if card.exists() else ""
-        write_atomically(card, [build_card(reader, manifest, results, begun, sites).encode()])
+        library_card = card.read_text(encoding="utf-8") if card.exists() else ""
+        write_atomically(card, [build_card(reader, manifest, results, library_card, sites).encode()])
+
         write_atomically(partial / GENESIS, [encode(reader.genesis)])
         write_atomically(partial / VECTOR, [encode_model(model)])
         write_blocks(reader, manifest["height"], partial / BLOCKS)
+
+        for path in sorted(partial.rglob("*")):
+            if path.is_file():
+                shutil.copymode(card, path)  # safetensors writes files that only their owner can read
+
+        # The manifest lists the digests of the files above, and the signature covers the manifest.
         manifest |= _describe_tensor_files(partial, reader.genesis, model)
-        files = sorted(path for path in partial.rglob("*") if path.is_file())
-        for path in files:
-            shutil.copymode(card, path)  # safetensors writes files that only their owner can read
         manifest["files"] = hash_files(partial)
-        write_atomically(partial / MANIFEST, [json.dumps(manifest, indent=2).encode(), b"\n"])
+        _write_manifest(partial / MANIFEST, manifest)
         if study is not None and study_folder is not None:
             manifest = add_statuses(study, load_records(Status, study, study_folder), partial)
         if key is not None:
             sign_folder(partial, key)
+
     return manifest
 
 
-def add_statuses(study: StartedStudy, statuses: Sequence[BoardRecord], folder: Path) -> dict[str, Any]:
-    """Add the sites' final statuses to the proof and the card of a study's model (STUDY-25). Return its new manifest.
+def _write_manifest(path: Path, manifest: Mapping[str, Any]) -> None:
+    write_atomically(path, [json.dumps(manifest, indent=2).encode(), b"\n"])
 
-    A site signs its status only after it has exported the model. **Raises** DataError, OSError.
+
+def add_statuses(study: StartedStudy, statuses: Sequence[BoardRecord], folder: Path) -> dict[str, Any]:
+    """Add the sites' final statuses to the proof and the card of a study's model (STUDY-25).
+
+    This is a separate step, because a site signs its status only after it has exported the model.
+
+    Args:
+        study: The study that trained the model.
+        statuses: The signed records in which sites say how their part ended.
+        folder: The exported model's folder.
+
+    Returns:
+        The folder's new manifest.
+
+    Raises:
+        DataError: A status is invalid.
+        OSError: The folder cannot be read or written.
     """
     ends = list_ends(study, read_statuses(study, statuses))
     write_records(study, statuses, folder)
+
     card = folder / CARD
     text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
     write_atomically(card, [add_ends(text, ends).encode()])
+
     manifest: dict[str, Any] = json.loads((folder / MANIFEST).read_bytes())
     for path in (card, *sorted((folder / FOLDERS[Status]).glob("[!.]*"))):
         manifest["files"][path.relative_to(folder).as_posix()] = sha256(path.read_bytes()).hexdigest()
-    write_atomically(folder / MANIFEST, [json.dumps(manifest, indent=2).encode(), b"\n"])
+    _write_manifest(folder / MANIFEST, manifest)
     return manifest
 
 
@@ -210,41 +259,50 @@ def _describe_tensor_files(folder: Path, genesis: Genesis, model: Vector) -> dic
 
 
 def read_model(reader: ChainReader, height: int | None = None) -> Vector:
-    """Return the certified model of ``height`` (default: the newest). **Raises** like :func:`export_model`."""
-    return _load_model(reader, height, rebuild=True)[1]
+    """Return the certified model of ``height`` (default: the newest), of shape (D,).
+
+    Raises:
+        UsageError: The height is invalid.
+        DataError: The model is neither stored nor recomputable.
+        VerificationError: A block or a model is invalid.
+    """
+    _, model = _load_model(reader, height, rebuild=True)
+    return model
 
 
-def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
-    """Return the certified block of ``height`` (None for height 0) and its model.
+def _load_model(reader: ChainReader, height: int | None, *, rebuild: bool) -> tuple[Block | None, Vector]:
+    """Return the certified block of ``height`` (None for height 0) and its model, of shape (D,).
 
     If ``rebuild`` is True and the model is not stored, it is recomputed from the newest stored model before it.
-
-    **Shapes**: (D,). **Raises** DataError if required data is missing, VerificationError if a block, model or payload
-    is invalid.
     """
     height = reader.height if height is None else height
     if not 0 <= height <= reader.height:
         raise UsageError(f"There is no block {height} in {reader.name}; choose a height from 0 to {reader.height}.")
+
+    # Go back until a block's vectors are stored.
     engine = UpdateEngine(reader.genesis)
-    blocks: list[Block | None] = []
-    for start in range(height, -1 if rebuild else height - 1, -1):
+    lowest = 0 if rebuild else height
+    to_replay: list[Block] = []
+    for start in range(height, lowest - 1, -1):
         block = _read_block(reader, start) if start else None
         header = build_initial_state(reader.genesis).head.header if block is None else block.header
-        blocks.append(block)
         # Later models also depend on the moments of the server optimiser.
         needed = (header.model,) if start == height else header.vectors
-        loaded_models = {digest: load_model(reader, engine, digest, start) for digest in needed}
-        vectors = {digest: vector for digest, vector in loaded_models.items() if vector is not None}
-        if len(vectors) == len(loaded_models):
+        loaded = {digest: load_model(reader, engine, digest, start) for digest in needed}
+        vectors = {digest: vector for digest, vector in loaded.items() if vector is not None}
+        if len(vectors) == len(loaded):
             break
+        if block is not None:
+            to_replay.append(block)
     else:
         earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""
         raise DataError(
             f"The model of height {height} is not stored in {reader.name}.{earlier} Choose a newer block, or a copy "
             "of the chain with that model."
         )
+
     replay = ModelReplay(reader, header, vectors)
-    for block in filter(None, blocks[-2::-1]):
+    for block in reversed(to_replay):
         missing = replay.advance(block)
         if missing is not None:
             raise DataError(
@@ -252,7 +310,7 @@ def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple
                 f"({missing}); choose another height or a copy with payloads."
             )
         header = block.header
-    return blocks[0], replay.vectors[header.model]
+    return block, replay.vectors[header.model]
 
 
 def _read_block(reader: ChainReader, height: int) -> Block:
@@ -260,6 +318,7 @@ def _read_block(reader: ChainReader, height: int) -> Block:
     best = reader.read_kept_best() if height < reader.first else None
     if best is None or best.height != height:
         return read_certified_block(reader, height)
+
     reader.light_client.require_certified(best.block.header, best.block.certificate)
     return Block(best.block.header, best.block.certificate, EMPTY_BODY)
 
@@ -270,9 +329,12 @@ def _encode_tensors(
     """Return the contents of the safetensors file."""
     if task is not None and has_capability(task, ExportableTask):
         return task.encode_model(model, genesis.model)
+
     places = place_tensors(genesis.model.tensors)
-    frozen = {} if encoding is None else {ENCODING: np.frombuffer(format_encoding(encoding), np.uint8)}
-    return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places} | frozen)
+    tensors: dict[str, Any] = {tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places}
+    if encoding is not None:
+        tensors[ENCODING] = np.frombuffer(format_encoding(encoding), np.uint8)
+    return save(tensors)
 
 
 def _build_manifest(
@@ -282,11 +344,15 @@ def _build_manifest(
     encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
-    encoding = task.get_encoding() if task is not None and has_capability(task, ExplainedTask) else encoding
-    return {
+    if task is not None and has_capability(task, ExplainedTask):
+        encoding = task.get_encoding()
+
+    manifest: dict[str, Any] = {
         **describe_format(FORMAT),
         **describe_model(reader.genesis, None if block is None else block.certified_header, known),
         "how_to_check": list(HOW_TO_CHECK),
         "holds_frozen_tensors": encoding is not None if task is None else has_capability(task, ExportableTask),
-        **({} if encoding is None else {"encoding": dict(encoding)}),
     }
+    if encoding is not None:
+        manifest["encoding"] = dict(encoding)
+    return manifest

@@ -22,6 +22,9 @@ def is_model_folder(path: Path) -> bool:
 
 def is_study_folder(path: Path) -> bool:
     """Return whether ``flobc study export`` has written this folder, for a study or for a series."""
-    return (path / RESULTS_MANIFEST).is_file() or any(
-        (each / "study.json").is_file() and not (each / GENESIS).exists() for each in (path, *path.glob(f"{FOLDS}/*"))
-    )
+    if (path / RESULTS_MANIFEST).is_file():
+        return True
+
+    # A model's folder has the study's proof too, but beside a genesis.
+    folders = (path, *path.glob(f"{FOLDS}/*"))
+    return any((folder / "study.json").is_file() and not (folder / GENESIS).exists() for folder in folders)

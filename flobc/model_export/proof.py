@@ -11,7 +11,7 @@ import hashlib
 import json
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -88,9 +88,19 @@ class History:
 
 @dataclass(frozen=True)
 class ModelReport:
-    """What a valid folder proves. The chain says nothing about the ``release``.
+    """What a valid folder proves.
 
-    ``head`` is the digest of the model's header, or None at height 0. ``statuses`` are the sites' final ones.
+    Attributes:
+        genesis: The genesis of the model's chain.
+        height: The height of the model's block.
+        reconfigurations: The certified blocks before it that changed members or params.
+        tensors: How the tensors in the files were compared with the certified ones.
+        history: What the folder's blocks say.
+        head: The digest of the model's header, or None at height 0.
+        statuses: The final status of each site of a study, by name.
+        files: Which files are proven, and which are not.
+        study: The study to which the sites consented, if the chain has one.
+        release: The release that the manifest names. The chain says nothing about it.
     """
 
     genesis: Genesis
@@ -112,22 +122,37 @@ class ModelReport:
     @property
     def site_table(self) -> SiteTable | None:
         """The table of the study's sites, or else of the trainers. It is None if the folder has no blocks."""
-        names = self.genesis.names  # a folder has no state, which would prove the names of later trainers
-        trainers = [SiteNodes(names.get(key, f"trainer {short_id(key)}"), key, None) for key in self.history.trained]
-        sites = trainers if self.study is None else build_annotations(self.study).sites
+        sites: Sequence[SiteNodes]
+        if self.study is None:
+            names = self.genesis.names  # a folder has no state, which would prove the names of later trainers
+            sites = [SiteNodes(names.get(key, f"trainer {short_id(key)}"), key, None) for key in self.history.trained]
+        else:
+            sites = build_annotations(self.study).sites
+
         changed = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
-        return self.history.totals.build_table((changed or self.genesis).params, sites, self.genesis.metric_name)
+        params = self.genesis.params if changed is None else changed.params
+        return self.history.totals.build_table(params, sites, self.genesis.metric_name)
 
 
 def write_blocks(reader: ChainReader, height: int, path: Path) -> None:
-    """Write the stored blocks that lead up to ``height`` without a gap. **Raises** VerificationError."""
+    """Write the stored blocks that lead up to a height without a gap, each after its length.
+
+    Args:
+        reader: The model's chain.
+        height: The last block to write.
+        path: The file to write.
+
+    Raises:
+        VerificationError: A block is not certified.
+    """
     with path.open("wb") as file:
         for number in range(reader.first, height + 1):
             block = reader.block(number)
-            if block is None:
+            if block is None:  # begin again after the gap
                 file.seek(0)
                 file.truncate()
                 continue
+
             data = encode(require_certified(reader.light_client, block, number))
             file.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
 
@@ -161,7 +186,7 @@ def hash_files(folder: Path) -> dict[str, str]:
 
 
 def _is_metadata(name: str) -> bool:
-    """Git and model hubs add hidden files at the root, and macOS adds its own to any folder."""
+    """Return whether a file is a tool's: Git and model hubs add hidden ones at the root, and macOS in any folder."""
     last = name.rpartition("/")[2]
     return name.startswith(".") or last == ".DS_Store" or last.startswith("._")
 
@@ -169,39 +194,49 @@ def _is_metadata(name: str) -> bool:
 def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: bytes | None = None) -> ModelReport:
     """Verify an exported model's folder. Without either id, the folder's own genesis is trusted.
 
-    **Raises** VerificationError that names what is wrong or missing, VersionError if this release cannot read the
-    folder, and DataError if the genesis cannot be used.
+    Args:
+        folder: What ``export_folder`` wrote.
+        chain_id: The id that the model's chain must have.
+        federation_id: The id of the federation whose study must have trained the model.
+
+    Returns:
+        What the folder proves, and which of its files are not proven.
+
+    Raises:
+        VerificationError: Something is wrong or missing, which the error names.
+        VersionError: This release cannot read the folder.
+        DataError: The genesis cannot be used.
     """
     with damage_breaks(0, _RULE):
         require_regular_files(folder)
-    try:
-        release = _read_release(folder)
-        genesis = require_usable(load_genesis_file(folder / GENESIS, release), str(folder))
-    except VersionError as error:
-        _require_genesis_digest(folder, chain_id)
-        raise type(error)(f"{error} Nothing was checked, so it may also be forged.") from error
-    require_chain_id(genesis, chain_id)
-    height = 0
+    genesis, release = _read_genesis(folder, chain_id)
+
+    height = 0  # for errors, until the manifest is read
     try:
         _require_no_results(folder)
-        manifest, head, appointing = _read_manifest(folder)
+        manifest, head, claimed = _read_manifest(folder)
         height = 0 if head is None else head.header.height
-        known = extend(genesis, get_chain_id(genesis), (), (*appointing, *filter(None, [head])))
+        known = _certify_headers(genesis, claimed, head)
         known = tuple(item for item in known if item.header.height < height)
+
         _validate_claims(manifest, describe_model(genesis, head, known))
         _validate_encoding(manifest, genesis)
         tensors = _check_tensors(folder, genesis, manifest)
         history = _read_history(folder, genesis, head, known)
+
         study = _read_study(folder, genesis, federation_id)
+        statuses: Mapping[str, Status] = {}
         if study is not None:
             _validate_consented(study, height, known, history)
-        statuses = {} if study is None else read_statuses(study, load_records(Status, study, folder))
+            statuses = read_statuses(study, load_records(Status, study, folder))
+
         _validate_files(manifest["files"], hash_files(folder))
         _validate_model_files(folder, genesis, manifest)
     except VersionError:
         raise
     except (UsageError, OSError) as error:
         raise VerificationError(height, _RULE, f"{str(error).partition(';')[0]}.") from error
+
     if tensors is None:
         raise IncompleteError(
             height,
@@ -209,9 +244,39 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
             f"{VECTOR} is certified, but the manifest says that the model's library converted the other files, so they "
             "cannot be compared with it; ask for the chain, and export the model yourself.",
         )
-    digest = None if head is None else compute_header_digest(head.header)
-    report = ModelReport(genesis, height, known, tensors, history, digest, statuses, Inventory(), study, release)
+
+    report = ModelReport(
+        genesis=genesis,
+        height=height,
+        reconfigurations=known,
+        tensors=tensors,
+        history=history,
+        head=None if head is None else compute_header_digest(head.header),
+        statuses=statuses,
+        files=Inventory(),
+        study=study,
+        release=release,
+    )
     return replace(report, files=_build_inventory(folder, report))
+
+
+def _read_genesis(folder: Path, chain_id: bytes | None) -> tuple[Genesis, str | None]:
+    """Return the folder's genesis, which must have the id ``chain_id`` if given, and the release that wrote it."""
+    try:
+        release = _read_release(folder)
+        genesis = require_usable(load_genesis_file(folder / GENESIS, release), str(folder))
+    except VersionError as error:
+        _require_genesis_digest(folder, chain_id)
+        raise type(error)(f"{error} Nothing was checked, so it may also be forged.") from error
+
+    require_chain_id(genesis, chain_id)
+    return genesis, release
+
+
+def _certify_headers(genesis: Genesis, claimed: Reconfigurations, head: CertifiedHeader | None) -> Reconfigurations:
+    """Check the certificates of the reconfigurations and of the model's header. Return the proved reconfigurations."""
+    headers = claimed if head is None else (*claimed, head)
+    return extend(genesis, get_chain_id(genesis), (), headers)
 
 
 def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
@@ -220,6 +285,7 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
     weights = set(filter(WEIGHTS.fullmatch, present))
     certified = present.intersection(list_model_files(report.genesis.model))
     proven = {GENESIS, VECTOR, BLOCKS, *weights, *certified}
+
     parts = {MANIFEST: "its fields that are not in the chain"}
     parts |= {name: "its layout, versions and local paths" for name in certified if name.endswith("config.json")}
     parts |= {name: "its metadata" for name in weights if not has_plain_header(folder / name)}
@@ -229,6 +295,7 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
         parts |= dict.fromkeys(weights, "its metadata, and the names of some tensors")
     if len(report.history.heights) < report.height:
         parts[BLOCKS] = "its first blocks are missing"
+
     if report.study is not None:
         proven.update(_list_study_files(report.study), list_proven((folder / STUDY).read_bytes()))
         proven.update(get_record_path(Status, name) for name in report.statuses)
@@ -237,7 +304,7 @@ def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
 
 
 def _read_release(folder: Path) -> str | None:
-    """Return the release that the manifest names. **Raises** VersionError for a later format."""
+    """Return the release that the manifest names. A later format raises VersionError."""
     try:
         manifest = json.loads((folder / MANIFEST).read_bytes())
         read_format(FORMAT, manifest, str(folder / MANIFEST))
@@ -249,14 +316,14 @@ def _read_release(folder: Path) -> str | None:
 
 
 def _require_genesis_digest(folder: Path, chain_id: bytes | None) -> None:
-    """A chain id needs no layout, so it exposes a forger who claims another version. **Raises** VerificationError."""
+    """Check the chain id without decoding the genesis. This exposes a forger who claims another version."""
     path = folder / GENESIS
     if chain_id and path.is_file() and hashlib.sha256(tagged(Genesis.__name__, path.read_bytes())).digest() != chain_id:
         raise VerificationError(0, "CHAIN-1", f"this is not the expected chain {chain_id.hex()}; get another copy.")
 
 
 def _require_no_results(folder: Path) -> None:
-    """Otherwise a forged page would pass as verified, in a study's folder that is made to look like a model's."""
+    """Refuse a results page, which would pass as verified in a study's folder that is made to look like a model's."""
     for name in (PAGE, RESULTS_MANIFEST):
         if (folder / name).exists():
             raise DataError(f"{name} belongs to a study's folder, but this is a model's, which cannot prove it")
@@ -267,10 +334,13 @@ def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> 
         if federation_id is not None:
             raise DataError(f"the folder has no {STUDY}, so nothing ties this model to a federation")
         return None
+
     study = read_study((folder / STUDY).read_bytes(), genesis, STUDY, federation_id)
+
     agreed = _list_study_files(study)
     present = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
-    for name in sorted({*agreed, *(name for name in present if not _is_metadata(name))}):
+    compared = agreed.keys() | {name for name in present if not _is_metadata(name)}
+    for name in sorted(compared):
         if name not in present or (folder / name).read_bytes() != agreed.get(name):
             raise DataError(f"{name!r} is not the code or schema to which the sites consented")
     return study
@@ -281,6 +351,7 @@ def _validate_consented(study: StartedStudy, height: int, known: Reconfiguration
     validate_height(study, height)
     for configuration in filter(None, (item.header.next_configuration for item in known)):
         validate_configuration(study, configuration)
+
     if known and known[0].header.height + 1 not in history.heights:
         raise DataError(f"a plan may have added trainers, and {BLOCKS} lacks the blocks that would show it")
     validate_trainers(study, history.trained)
@@ -295,6 +366,7 @@ def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None
         known = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
         if manifest["header"] is None:
             return manifest, None, known
+
         header = decode(Header, bytes.fromhex(manifest["header"]))
         digest = compute_header_digest(header)
         seals = tuple(
@@ -305,6 +377,7 @@ def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None
         )
     except (ValueError, TypeError, KeyError, RecursionError, ProtocolError) as error:
         raise DataError(f"{MANIFEST} is damaged ({error})") from error
+
     return manifest, CertifiedHeader(header, seals), known
 
 
@@ -324,10 +397,13 @@ def _validate_encoding(manifest: Mapping[str, Any], genesis: Genesis) -> None:
 
 
 def _validate_files(listed: Mapping[str, str], actual: Mapping[str, str]) -> None:
-    for name in sorted({*listed, *actual}):
-        if name not in actual or listed.get(name) != actual[name]:
-            change = "removed" if name not in actual else "changed" if name in listed else "added"
-            raise DataError(f"the file {name!r} was {change} after the export")
+    for name in sorted(listed.keys() | actual.keys()):
+        if name not in actual:
+            raise DataError(f"the file {name!r} was removed after the export")
+        if name not in listed:
+            raise DataError(f"the file {name!r} was added after the export")
+        if listed[name] != actual[name]:
+            raise DataError(f"the file {name!r} was changed after the export")
 
 
 def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> None:
@@ -336,7 +412,9 @@ def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str,
     present = [name for name in list_files(folder) if name in certified or _OVERRIDING.fullmatch(name)]
     if not certified or not (present or any(folder.glob("*config.json"))):
         return
-    if (other := find_other_file(folder, genesis.model)) is not None:
+
+    other = find_other_file(folder, genesis.model)
+    if other is not None:
         raise DataError(f"the file {other!r} is missing, or is not the one that the chain certifies")
     for name in present:
         if name not in certified and not manifest.get(CONVERTED):
@@ -355,6 +433,7 @@ def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) 
     vector = _read_vector(folder, genesis, manifest["model_digest"])
     if manifest.get(CONVERTED):
         return None
+
     report = compare_tensors(folder, genesis.model, vector)
     if report.absent and list(report.absent) != manifest.get(ABSENT):
         raise DataError(f"the frozen tensor {report.absent[0]!r} is missing in the files")
@@ -362,11 +441,17 @@ def _check_tensors(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) 
 
 
 def read_folder_blocks(folder: Path) -> Iterator[Block]:
-    """Yield the unchecked blocks of a model's folder. **Raises** DataError, OSError."""
+    """Yield the unchecked blocks of a model's folder.
+
+    Raises:
+        DataError: The file of the blocks is damaged.
+        OSError: It is missing or unreadable.
+    """
     size_bytes = (folder / BLOCKS).stat().st_size
     with (folder / BLOCKS).open("rb") as file:
         while length := file.read(_LENGTH_BYTES):
-            if (length_bytes := int.from_bytes(length, "big")) > size_bytes - file.tell():
+            length_bytes = int.from_bytes(length, "big")
+            if length_bytes > size_bytes - file.tell():
                 raise DataError(f"{BLOCKS} is damaged (it ends within a block)")
             try:
                 yield decode(Block, file.read(length_bytes))
@@ -375,71 +460,87 @@ def read_folder_blocks(folder: Path) -> Iterator[Block]:
 
 
 def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, known: Reconfigurations) -> History:
+    """Check that the folder's blocks are certified, are linked and end with the model's, and sum up what they say."""
     trained = Counter(dict.fromkeys(genesis.trainers, 0))
     totals = SiteTotals()
     updates = 0
     heights = range(0)
     headers = []
     last = None
+
     for block in read_folder_blocks(folder):
         if last is not None and block.header.parent != compute_header_digest(last):
             raise DataError(f"block {block.height} in {BLOCKS} does not follow block {last.height}")
         require_quorum(genesis, known, block.header, block.certificate)
         require_body(block)
+
         last = block.header
         headers.append(compute_header_digest(last))
         heights = range(heights.start or block.height, block.height + 1)
         trained.update({item.trainer for item in block.body.decisions})
         totals.add(read_block_measurements(block))
         updates = max([updates, *(header.updates for header in block.body.headers)])
+
     if last is not None and (head is None or last != head.header):
         raise DataError(f"{BLOCKS} does not end with the model's block")
+
     # An update states how many came before it, so deleted blocks matter only for trainers without a later update.
     has_everyone = genesis.params.admission.mode == "allowlist" and not known and all(trained.values())
     is_known = head is None or 1 in heights or has_everyone
-    return History(
-        heights, tuple(headers), trained, totals, get_epsilon(genesis.params.privacy, updates) if is_known else None
-    )
+    epsilon = get_epsilon(genesis.params.privacy, updates) if is_known else None
+    return History(heights, tuple(headers), trained, totals, epsilon)
 
 
 def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Reconfigurations) -> dict[str, Any]:
-    """Return the fields of a manifest that follow from the chain. ``block`` is None for the first model."""
-    height = 0 if block is None else block.header.height
-    validators = genesis.validators if block is None else block.header.validators
+    """Return the fields of a manifest that follow from the chain.
+
+    Args:
+        genesis: The chain's genesis.
+        block: The model's header with its certificate, or None for the first model.
+        known: The chain's reconfigurations. Only those before the block are listed.
+    """
+    header = None if block is None else block.header
+    seals = () if block is None else block.certificate
+    height = 0 if header is None else header.height
+    validators = genesis.validators if header is None else header.validators
+
     return {
         "task": genesis.task,
         "chain": get_chain_id(genesis).hex(),
         "height": height,
-        "model_digest": (genesis.initial_model if block is None else block.header.model).hex(),
-        "header_digest": None if block is None else compute_header_digest(block.header).hex(),
-        "header": None if block is None else encode(block.header).hex(),
-        "header_fields": None if block is None else _describe_header(block.header),
+        "model_digest": (genesis.initial_model if header is None else header.model).hex(),
+        "header_digest": None if header is None else compute_header_digest(header).hex(),
+        "header": None if header is None else encode(header).hex(),
+        "header_fields": None if header is None else _describe_header(header),
         "quorum": get_quorum(len(validators)),
         "validators": [key.hex() for key in validators],
-        "configured_at": 0 if block is None else block.header.configured_at,
+        "configured_at": 0 if header is None else header.configured_at,
         "reconfigurations": [encode(item).hex() for item in known if item.header.height < height],
         "trainers": [key.hex() for key in genesis.trainers],
-        "certificate": [
-            {"validator": seal.validator.hex(), "signature": seal.signature.hex()}
-            for seal in (() if block is None else block.certificate)
-        ],
+        "certificate": [{"validator": seal.validator.hex(), "signature": seal.signature.hex()} for seal in seals],
         "chunk_size": genesis.model.chunk_size,
-        "tensors": [
-            {
-                "name": tensor.name,
-                "shape": list(tensor.shape),
-                "dtype": tensor.dtype,
-                "kind": tensor.kind,
-                "coordinates": [start, stop],
-            }
-            for tensor, start, stop in place_tensors(genesis.model.tensors)
-        ],
-        "frozen_tensors": [
-            {"name": each.name, "shape": list(each.shape), "dtype": each.dtype, "sha256": each.digest.hex()}
-            for each in genesis.model.tensors
-            if each.kind == "frozen"
-        ],
+        **_describe_tensors(genesis),
     }
+
+
+def _describe_tensors(genesis: Genesis) -> dict[str, Any]:
+    in_vector = [
+        {
+            "name": tensor.name,
+            "shape": list(tensor.shape),
+            "dtype": tensor.dtype,
+            "kind": tensor.kind,
+            "coordinates": [start, stop],
+        }
+        for tensor, start, stop in place_tensors(genesis.model.tensors)
+    ]
+
+    frozen = [
+        {"name": tensor.name, "shape": list(tensor.shape), "dtype": tensor.dtype, "sha256": tensor.digest.hex()}
+        for tensor in genesis.model.tensors
+        if tensor.kind == "frozen"
+    ]
+    return {"tensors": in_vector, "frozen_tensors": frozen}
 
 
 def _describe_header(header: Header) -> dict[str, Any]:

@@ -15,7 +15,8 @@ SIGNATURE = "model.sig"
 def sign_folder(directory: Path, key: Path) -> None:
     """Sign all files in ``directory`` with the elliptic-curve key in the PEM file ``key``, and write ``model.sig``.
 
-    **Raises** UsageError if the key cannot be used.
+    Raises:
+        UsageError: The key cannot be used.
     """
     from model_signing import hashing, signing  # noqa: PLC0415 - an optional package
 
@@ -26,5 +27,6 @@ def sign_folder(directory: Path, key: Path) -> None:
             f"The key in {key} cannot sign a model ({error}). Use a PEM file with an EC key without password, such as: "
             "openssl ecparam -name prime256v1 -genkey -noout -out key.pem"
         ) from error
+
     config.set_hashing_config(hashing.Config().set_ignored_paths(paths=[SIGNATURE]))
     config.sign(directory, directory / SIGNATURE)
