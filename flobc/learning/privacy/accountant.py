@@ -4,7 +4,7 @@ Each private update contains normal noise. Its standard deviation is ``noise`` t
 example can have. For k such updates, the exact relation of epsilon and delta is known. It depends only on
 ``loss = sqrt(k) / noise``, even if each update depends on the earlier ones.
 
-**Source**: Balle and Wang 2018, theorem 8; Dong, Roth and Su 2022, corollary 2 and theorem 4.
+The formula is theorem 8 of Balle and Wang 2018. Its composition is corollary 2 and theorem 4 of Dong, Roth and Su 2022.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ def compute_delta(epsilon: float, loss: float) -> float:
     """Return the smallest delta for which updates with this privacy ``loss`` are (epsilon, delta)-private."""
     if loss <= 0:
         return 0.0
+
     near = epsilon / loss - loss / 2
     far = epsilon / loss + loss / 2
     # The second term is exp(epsilon) * P(N > far). Written like this, it neither overflows nor loses digits.
@@ -34,6 +35,7 @@ def _compute_mills_ratio(x: float) -> float:
     """Return P(N > x) divided by the density of N at ``x``, for a standard normal N and ``x`` >= 0."""
     if x < 5:
         return erfc(x / sqrt(2)) / 2 * sqrt(2 * pi) * exp(x * x / 2)
+
     ratio = x
     for term in range(_TERMS, 0, -1):  # Laplace's continued fraction
         ratio = x + term / ratio
@@ -41,30 +43,46 @@ def _compute_mills_ratio(x: float) -> float:
 
 
 def compute_epsilon(updates: int, noise: float, delta: float) -> float:
-    """Return the smallest epsilon for which this many updates are (epsilon, delta)-private, rounded up."""
+    """Return the smallest epsilon for which some updates together are (epsilon, delta)-private, rounded up.
+
+    Args:
+        updates: How many updates the trainer has published.
+        noise: The standard deviation of each update's noise, relative to the largest effect of one example.
+        delta: The probability with which the guarantee may fail, between 0 and 1.
+    """
     if updates == 0:
         return 0.0
+
     loss = sqrt(updates) / noise
     if compute_delta(0.0, loss) <= delta:
         return 0.0
-    enough = loss * loss / 2 + loss * sqrt(2 * log(1 / delta))
-    return _approach(enough, 0.0, lambda epsilon: compute_delta(epsilon, loss) <= delta)
+
+    upper_bound = loss * loss / 2 + loss * sqrt(2 * log(1 / delta))
+    return _bisect(upper_bound, 0.0, lambda epsilon: compute_delta(epsilon, loss) <= delta)
 
 
 def compute_noise(updates: int, epsilon: float, delta: float) -> float:
-    """Return the least noise with which this many updates are (epsilon, delta)-private, rounded up.
+    """Return the least noise with which some updates together are (epsilon, delta)-private, rounded up.
 
-    ``epsilon`` must be above 0.
+    Args:
+        updates: How many updates the trainer will publish.
+        epsilon: The budget for all of them. It must be above 0.
+        delta: The probability with which the guarantee may fail, between 0 and 1.
+
+    Returns:
+        The standard deviation of each update's noise, relative to the largest effect of one example.
     """
-    low = 0.0  # the privacy loss
+    # Bracket the largest privacy loss that is still allowed.
+    low = 0.0
     high = 1.0
     while compute_delta(epsilon, high) <= delta:
         low = high
         high = 2 * high
-    return sqrt(updates) / _approach(low, high, lambda loss: compute_delta(epsilon, loss) <= delta)
+
+    return sqrt(updates) / _bisect(low, high, lambda loss: compute_delta(epsilon, loss) <= delta)
 
 
-def _approach(inside: float, outside: float, is_private: Callable[[float], bool]) -> float:
+def _bisect(inside: float, outside: float, is_private: Callable[[float], bool]) -> float:
     """Return the last private number on the way from ``inside``, which is private, to ``outside``, which is not."""
     for _ in range(_HALVINGS):
         middle = (inside + outside) / 2
@@ -94,5 +112,6 @@ def count_affordable(params: PrivacyParams, epsilon: float) -> int | None:
 
     The budgets 0 and infinity mean that there is none.
     """
-    has_budget = params.noise and 0 < epsilon < inf
-    return count_updates(params.noise / MICRO, epsilon, params.delta / PICO) if has_budget else None
+    if not params.noise or not 0 < epsilon < inf:
+        return None
+    return count_updates(params.noise / MICRO, epsilon, params.delta / PICO)

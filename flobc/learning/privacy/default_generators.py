@@ -47,9 +47,12 @@ _RESTORING = SharedContext(save_defaults)
 
 def list_torch_generators() -> tuple[Any, ...]:
     """Return the CPU's default generator and, once CUDA is in use, the default generators of all GPUs."""
-    if not (torch := sys.modules.get("torch")):
+    torch = sys.modules.get("torch")
+    if not torch:
         return ()
-    return (torch.default_generator, *(torch.cuda.default_generators if torch.cuda.is_initialized() else ()))
+    if torch.cuda.is_initialized():
+        return (torch.default_generator, *torch.cuda.default_generators)
+    return (torch.default_generator,)
 
 
 def seed_defaults(seed: int) -> None:
@@ -60,6 +63,7 @@ def seed_defaults(seed: int) -> None:
 
 
 def _seed_library(library: str, seed: int) -> None:
+    """Seed the default generators of one library. A secret seed gives each of them an independent state."""
     if library == "torch":
         for index, generator in enumerate(list_torch_generators()):
             seed_generator(generator, separate_seed(seed, f"torch/{index}"))
@@ -87,7 +91,8 @@ def derive_child_seed(seed: int, label: str) -> int:
 def seed_generator(generator: Any, seed: int) -> None:
     """Seed a torch, NumPy or Python generator. A secret seed gives it 256 secret bits; on a GPU, 63.
 
-    **Raises** UsageError if the seed is secret and this torch version stores its state in an unknown form.
+    Raises:
+        UsageError: The seed is secret, and this torch version stores its state in an unknown form.
     """
     if not isinstance(seed, SecretSeed):
         set_public_seed(generator, seed)
@@ -104,6 +109,7 @@ def seed_generator(generator: Any, seed: int) -> None:
 
 
 def _widen(seed: int) -> int:
+    """Return 256 bits that follow from a secret seed, or a public seed in the range that all libraries accept."""
     if isinstance(seed, SecretSeed):
         return int.from_bytes(seed.generate_state(_SECRET_WORDS).astype("<u4").tobytes(), "little")
     return seed % SEED_SPACE
@@ -113,7 +119,9 @@ def _fill_twister(generator: Any, seed: SecretSeed) -> None:
     """Replace all words in the state of a CPU generator, and its ``initial_seed``, from which samplers take theirs."""
     state = generator.manual_seed(_SECRET_MARK * _WORD_SPACE + seed % _WORD_SPACE).get_state()
     words = seed.generate_state(_TWISTER_WORDS).astype(np.uint64).view(np.uint8)
-    state.numpy()[_find_twister_words() :][: len(words)] = words
+
+    start = _find_twister_words()
+    state.numpy()[start : start + len(words)] = words
     generator.set_state(state)
 
 
@@ -124,6 +132,7 @@ def _find_twister_words() -> int:
     torch = sys.modules["torch"]
     standard = np.random.RandomState(0).get_state(legacy=False)["state"]["key"].astype(np.uint64).tobytes()
     start: int = torch.Generator().manual_seed(0).get_state().numpy().tobytes().find(standard)
+
     if start < 0:
         raise UsageError(
             f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
@@ -133,7 +142,7 @@ def _find_twister_words() -> int:
 
 
 def _hash_state(library: str) -> int:
-    """Return a number that tells the states of a default generator apart, or of torch its seeds."""
+    """Return a number that identifies the state of a library's default generator. For torch, it is the last seed."""
     if library == "torch":
         return int(list_torch_generators()[0].initial_seed())
     if library == "torch.cuda":
@@ -147,7 +156,8 @@ def _hash_state(library: str) -> int:
 def mixing_seeds(seed: int) -> Iterator[set[str]]:
     """Context manager: if ``seed`` is secret, mix it into each seed that this thread gives to a default generator.
 
-    Yields the libraries that have been seeded.
+    Yields:
+        The names of the libraries that have been seeded. The set grows while the block runs.
     """
     seeded: set[str] = set()
 
@@ -175,11 +185,13 @@ def _warn_once(functions: str) -> None:
 def secret_defaults(seed: int) -> Iterator[set[str]]:
     """Context manager: keep the default generators secret if ``seed`` is. Other threads may draw meanwhile.
 
-    Yields the libraries that have been seeded.
+    Yields:
+        The names of the libraries that have been seeded. The set grows while the block runs.
     """
     if not isinstance(seed, SecretSeed):
         yield set()
         return
+
     with _RESTORING, mixing_seeds(seed) as seeded:
         with GENERATOR_LOCK:
             seed_defaults(seed.derive("shared"))
@@ -187,23 +199,29 @@ def secret_defaults(seed: int) -> Iterator[set[str]]:
 
 
 def validate_still_secret(seed: int) -> None:
-    """Check that the default generators still follow from ``seed``, if it is secret. **Raises** DataError.
+    """Check that the default generators still follow from ``seed``, if it is secret.
 
-    The states of Python and numpy have no room for a mark. They are public if two secrets lead to the same one.
+    The states of Python and NumPy have no room for a mark. They are public if two secrets lead to the same one.
+
+    Raises:
+        DataError: The task has replaced a secret state.
     """
     if not isinstance(seed, SecretSeed):
         return
+
     for library in _LIBRARIES:
         state = _hash_state(library)
         if library == "torch":
             is_secret = state // _WORD_SPACE == _SECRET_MARK
         else:
             is_secret = _seeds_by_state.setdefault(state, int(seed)) == seed
+
         if not is_secret:
             raise DataError(
                 f"The task replaces the secret state of the default generator of {library} in training, so others "
                 f"could compute its noise; remove that call, or use {library}.{SEED_FUNCTIONS[library][0]} in the "
                 "thread that trains."
             )
+
     while len(_seeds_by_state) > _REMEMBERED_STATES:
         _seeds_by_state.popitem(last=False)

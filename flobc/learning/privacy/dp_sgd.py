@@ -11,7 +11,7 @@ The noise is normal and then rounded. Rounding the noise gives the same result a
 sum is a whole number. So the accountant's formula for normal noise is exact
 (:mod:`~flobc.learning.privacy.accountant`).
 
-**Source**: Abadi et al. 2016, algorithm 1, with all examples in each step.
+This is algorithm 1 of Abadi et al. 2016, with all examples in each step.
 """
 
 from __future__ import annotations
@@ -37,8 +37,10 @@ _EXAMPLES_PER_NOISE = 17
 class Mechanism:
     """How updates are made private.
 
-    ``clip``: largest norm of an example's gradient. ``noise``: standard deviation of the noise, relative to ``clip``.
-    ``trainers``: number of trainers whose noise is averaged in a round.
+    Attributes:
+        clip: The largest norm of an example's gradient.
+        noise: The standard deviation of the noise, relative to ``clip``.
+        trainers: The number of trainers whose noise is averaged in a round.
     """
 
     clip: float
@@ -51,18 +53,28 @@ class Mechanism:
 
 
 def require_gradients(task: Task) -> None:
-    """Check with a few examples that ``task`` can train with differential privacy. **Raises** UsageError if not."""
-    mixing = next((tensor.name for tensor in task.model_info().tensors if tensor.kind in ("buffer", "variance")), None)
-    if mixing is not None:
-        raise UsageError(
-            f"{task.name} cannot train with differential privacy, because the tensor {mixing} is a statistic of all "
-            "examples together. Use GroupNorm instead of BatchNorm, or flobc.freeze_statistics for a pretrained model."
-        )
+    """Check with a few examples that a task can train with differential privacy.
+
+    Raises:
+        UsageError: The model has statistics of whole batches, or the task cannot compute per-example gradients.
+    """
+    for tensor in task.model_info().tensors:
+        if tensor.kind in ("buffer", "variance"):
+            raise UsageError(
+                f"{task.name} cannot train with differential privacy, because the tensor {tensor.name} is a statistic "
+                "of all examples together. Use GroupNorm instead of BatchNorm, or flobc.freeze_statistics for a "
+                "pretrained model."
+            )
+
     get_gradient_task(task).require_gradients()
 
 
 def get_gradient_task(task: Task) -> GradientTask:
-    """Return ``task`` with its methods for differential privacy. **Raises** UsageError if it has none."""
+    """Return ``task`` with its methods for differential privacy.
+
+    Raises:
+        UsageError: The task has no such methods.
+    """
     if not has_capability(task, GradientTask):
         raise UsageError(
             f"{task.name} cannot train with differential privacy, because it does not compute the gradients of single "
@@ -74,20 +86,31 @@ def get_gradient_task(task: Task) -> GradientTask:
 def train_privately(
     task: Task, vector: Vector, examples: Examples, learning_rate: float, mechanism: Mechanism, secret: bytes
 ) -> Vector:
-    """Return ``vector`` after one step along the noisy mean gradient of all examples.
+    """Take one step along the noisy mean gradient of all examples.
 
-    ``task`` must have passed :func:`require_gradients`, which takes too long to repeat for each update.
-
-    Gradients are divided by ``clip``, so the best learning rate hardly depends on it (De et al. 2022, section 3). With
-    few examples, the step is shorter than the learning rate says, because most of it would be noise.
+    Gradients are divided by ``clip``, so the best learning rate hardly depends on it (De et al. 2022, section 3).
 
     The noise follows from ``secret`` and the gradients. So a trainer can repeat an update after a crash, but noise is
-    never used for two different sums, whose difference would reveal the examples. **Shapes**: (D,).
+    never used for two different sums, whose difference would reveal the examples.
+
+    Args:
+        task: A task that has passed :func:`require_gradients`, which takes too long to repeat for each update.
+        vector: The model before the step, of shape (D,).
+        examples: All training examples of this trainer.
+        learning_rate: The step's size. With few examples the step is shorter, because most of it would be noise.
+        mechanism: The clipping norm and the noise.
+        secret: Bytes that only this trainer knows.
+
+    Returns:
+        The model after the step, as float32 of shape (D,).
     """
     total = np.zeros(len(vector), np.int64)
     for gradients in get_gradient_task(task).iterate_gradients(vector, examples):
         add_clipped(np.ascontiguousarray(gradients), STEPS / mechanism.clip, total)
-    total += draw_noise(hashlib.sha256(secret + total.tobytes()).digest(), len(total), mechanism.noise * STEPS)
+
+    noise_key = hashlib.sha256(secret + total.tobytes()).digest()
+    total += draw_noise(noise_key, len(total), mechanism.noise * STEPS)
+
     factor = learning_rate / STEPS / max(len(examples), mechanism.count_least(len(vector)))
     return (vector - factor * total).astype(np.float32)
 
@@ -97,7 +120,12 @@ def add_clipped(gradients: Float32s, scale: float, total: Int64s) -> None:
     """Multiply each gradient by ``scale``, round it, shorten it to the norm ``STEPS``, and add it to ``total``.
 
     Gradients that are not finite are left out. The trainer must publish an update even then, because its absence would
-    reveal that there is such an example. **Shapes**: gradients (N, D), total (D,).
+    reveal that there is such an example.
+
+    Args:
+        gradients: One gradient for each example, of shape (N, D).
+        scale: The number of integer steps for a length of 1.
+        total: The sum, of shape (D,). It is changed in place.
     """
     for row in range(gradients.shape[0]):
         squares = 0.0
@@ -106,11 +134,13 @@ def add_clipped(gradients: Float32s, scale: float, total: Int64s) -> None:
         norm = np.sqrt(squares) * scale
         if not np.isfinite(norm):
             continue
+
         factor = scale if norm <= STEPS else scale * (STEPS / norm)
         length = np.int64(0)
         for index in range(gradients.shape[1]):
             number = np.int64(np.rint(np.float64(gradients[row, index]) * factor))
             length += number * number
+
         # Rounding can make a gradient too long again. The following division uses whole numbers only.
         root = np.int64(np.ceil(np.sqrt(np.float64(length))))
         for index in range(gradients.shape[1]):
@@ -121,16 +151,20 @@ def add_clipped(gradients: Float32s, scale: float, total: Int64s) -> None:
 
 
 def draw_noise(key: bytes, size: int, deviation: float) -> Int64s:
-    """Return ``size`` normal numbers with this standard deviation, rounded to whole numbers.
+    """Return normal numbers that are rounded to whole numbers, by the method of Box and Muller 1958.
 
     They are computed from the output of a cryptographic hash. An attacker who knows all examples but one could
-    recognise the numbers of an ordinary random generator. ``key`` is secret and has 32 bytes.
+    recognise the numbers of an ordinary random generator.
 
-    **Source**: Box and Muller 1958.
+    Args:
+        key: 32 secret bytes, which determine the result.
+        size: How many numbers to return.
+        deviation: Their standard deviation before rounding.
     """
     pairs = -(-size // 2)
     stream = hashlib.shake_256(key).digest(16 * pairs)
     first, second = np.frombuffer(stream, "<u8").astype(np.float64).reshape(2, pairs) * 2.0**-64
+
     # Half a step avoids the logarithm of 0, and ends the noise at sqrt(130 ln 2) = 9.49 standard deviations. A pair of
     # true normal numbers lies further out with probability 2^-65. So for n numbers in all rounds, the cut adds at most
     # (1 + e^epsilon) * n * 2^-66 to delta. For a million parameters and 1,000 rounds, this is 5e-11 at epsilon 1 and

@@ -13,10 +13,11 @@ import numpy.typing as npt
 
 
 class SecretSeed(int):
-    """A secret integer of 63 bits, which every library accepts as a seed.
+    """A secret integer of 63 bits, which every library accepts as a seed. It follows from a secret of 32 bytes.
 
-    ``public`` follows from the run's seed, the trainer's number and the round. It is for random numbers that protect
-    nothing, such as the order of batches. ``secret`` has 32 bytes.
+    Attributes:
+        public: A seed that follows from the run's seed, the trainer's number and the round. It is for random numbers
+            that protect nothing, such as the order of batches.
     """
 
     public: int
@@ -37,7 +38,7 @@ class SecretSeed(int):
         return SecretSeed(self.public, _expand(self._secret, f"seed/{label}", 32))
 
     def generate_state(self, words: int) -> npt.NDArray[np.uint32]:
-        """Return secret words for the whole state of a generator. **Shapes**: (words,)."""
+        """Return this many secret 32-bit words, for the whole state of a generator."""
         return np.frombuffer(_expand(self._secret, "state", 4 * words), "<u4").astype(np.uint32)
 
 
@@ -52,5 +53,8 @@ def get_public_seed(seed: int) -> int:
 
     Args:
         seed: What a task's ``train`` got. A plain integer is returned as it is.
+
+    Returns:
+        A plain integer that others can compute too.
     """
     return seed.public if isinstance(seed, SecretSeed) else seed

@@ -24,6 +24,7 @@ from flobc.extras import explaining_missing_extras
 from flobc.text.did_you_mean import suggest
 
 REQUIREMENTS = "requirements.txt"
+_COMMENT = re.compile(r"(^|\s)#.*")
 _INCLUDED = re.compile(r"(?:-r|--requirement)[ =]*(\S+)")
 _INSTALLED = ("site-packages", "dist-packages")
 
@@ -37,35 +38,53 @@ class Code:
     requirements: tuple[str, ...]
 
     def compute_digest(self) -> bytes:
-        """Return the SHA-256 of a listing of the files and requirements. **Raises** DataError."""
+        """Return the SHA-256 of a listing of the files and requirements.
+
+        Raises:
+            DataError: A file cannot be read.
+        """
         return compute_listing_digest(self.read_files(), self.requirements)
 
     def read_files(self) -> dict[str, bytes]:
-        """Return the contents of the files by their paths below the folder. **Raises** DataError."""
+        """Return the contents of the files by their paths below the folder.
+
+        Raises:
+            DataError: A file cannot be read.
+        """
         return {path.relative_to(self.folder).as_posix(): read_source(path) for path in self.files}
 
 
 def compute_listing_digest(files: Mapping[str, bytes], requirements: Iterable[str]) -> bytes:
     """Return the digest of code with these contents by path, and these requirements (CHAIN-30)."""
     lines = [f"{hashlib.sha256(files[name]).hexdigest()}  {name}" for name in sorted(files)]
-    return hashlib.sha256("".join(f"{line}\n" for line in (*lines, *sorted(requirements))).encode()).digest()
+    lines += sorted(requirements)
+    listing = "".join(f"{line}\n" for line in lines)
+    return hashlib.sha256(listing.encode()).digest()
 
 
 def find_code(module: str, directory: Path) -> Code | None:
     """Return the code of ``package.module`` or ``folder/file.py``, or None if it has no file or is part of FLoBC.
 
-    Modules and relative paths are searched in ``directory`` first. **Raises** DataError if a file cannot be read.
+    Modules and relative paths are searched in ``directory`` first.
+
+    Raises:
+        DataError: A file cannot be read, or is not valid Python.
     """
     if module.endswith(".py"):
         file = directory / module
         # Python prefers a package of the same name to the file.
         return collect(file.parent, [file, *list_files(file.parent, file.stem)]) if file.is_file() else None
-    top = module.partition(".")[0]
+
     spec = find_package(module, directory)
-    places = [] if spec is None else list(spec.submodule_search_locations or filter(None, [spec.origin]))
+    if spec is None:
+        return None
+
+    top = module.partition(".")[0]
+    places = spec.submodule_search_locations or filter(None, [spec.origin])
     for place in places:
         folder = Path(place).parent
-        if files := list(list_files(folder, module)):
+        files = list(list_files(folder, module))
+        if files:
             # The neighbours of an installed package are other libraries.
             return collect(folder, files, within=top if folder.name in _INSTALLED else "")
     return None
@@ -76,6 +95,7 @@ def find_package(module: str, directory: Path) -> ModuleSpec | None:
     top = module.partition(".")[0]
     if not top or top in PACKAGES:
         return None
+
     try:
         return PathFinder.find_spec(top, [str(directory)]) or importlib.util.find_spec(top)
     except ValueError:  # __main__ of a notebook or script
@@ -83,7 +103,13 @@ def find_package(module: str, directory: Path) -> ModuleSpec | None:
 
 
 def collect(folder: Path, entries: Iterable[Path], within: str = "") -> Code:
-    """Return ``entries`` with all files of the folder that they import; with ``within``, only those of this package."""
+    """Return some files together with all files of their folder that they import, directly or indirectly.
+
+    Args:
+        folder: The folder in which imports are resolved, and which has the requirements.
+        entries: The files to begin with.
+        within: If given, only imports of this top-level package are followed.
+    """
     found: set[Path] = set()
     waiting = list(entries)
     while waiting:
@@ -91,10 +117,12 @@ def collect(folder: Path, entries: Iterable[Path], within: str = "") -> Code:
         if file in found:
             continue
         found.add(file)
+
         for module in _list_imports(file, folder):
             top = module.partition(".")[0]
             if top not in PACKAGES and within in ("", top):
                 waiting.extend(list_files(folder, module))
+
     return Code(folder, tuple(sorted(found)), read_requirements(folder))
 
 
@@ -104,6 +132,7 @@ def _list_imports(file: Path, folder: Path) -> Iterator[str]:
         tree = ast.parse(read_source(file), str(file))
     except (SyntaxError, ValueError) as error:
         raise DataError(f"{file} is not valid Python ({error}); fix it.") from error
+
     package = file.relative_to(folder).parts[:-1]
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -127,7 +156,11 @@ def list_files(folder: Path, module: str) -> Iterator[Path]:
 
 
 def read_requirements(folder: Path) -> tuple[str, ...]:
-    """Return the lines of a folder's ``requirements.txt`` and of the files that it includes. **Raises** DataError."""
+    """Return the lines of a folder's ``requirements.txt`` and of the files that it includes.
+
+    Raises:
+        DataError: A file cannot be read, or includes itself.
+    """
     file = folder / REQUIREMENTS
     return tuple(_read_requirements(file, ())) if file.is_file() else ()
 
@@ -135,9 +168,12 @@ def read_requirements(folder: Path) -> tuple[str, ...]:
 def _read_requirements(file: Path, including: tuple[Path, ...]) -> Iterator[str]:
     if file.resolve() in including:
         raise DataError(f"{file} includes itself; remove that line.")
-    for text in read_source(file).decode(errors="replace").replace("\\\n", " ").splitlines():
-        line = " ".join(re.sub(r"(^|\s)#.*", "", text).split())
-        if included := _INCLUDED.fullmatch(line):
+
+    text = read_source(file).decode(errors="replace").replace("\\\n", " ")
+    for raw_line in text.splitlines():
+        line = " ".join(_COMMENT.sub("", raw_line).split())
+        included = _INCLUDED.fullmatch(line)
+        if included:
             yield from _read_requirements(file.parent / included[1], (*including, file.resolve()))
         elif line:
             yield line
@@ -146,8 +182,9 @@ def _read_requirements(file: Path, including: tuple[Path, ...]) -> Iterator[str]
 def list_unmet(requirements: Iterable[str]) -> Iterator[str]:
     """Yield each requirement of a version that the installed packages do not meet, with what is installed.
 
-    >>> list(list_unmet(["numpy>=2", "--no-index", "no-such-package==1.0 --hash=sha256:00"]))
-    ['no-such-package==1.0 (not installed)']
+    Examples:
+        >>> list(list_unmet(["numpy>=2", "--no-index", "no-such-package==1.0 --hash=sha256:00"]))
+        ['no-such-package==1.0 (not installed)']
     """
     from importlib import metadata  # noqa: PLC0415 - every command loads this module, and few check requirements
 
@@ -160,6 +197,7 @@ def list_unmet(requirements: Iterable[str]) -> Iterator[str]:
             continue
         if not requirement.specifier or (requirement.marker and not requirement.marker.evaluate()):
             continue
+
         try:
             version = metadata.version(requirement.name)
         except metadata.PackageNotFoundError:
@@ -177,7 +215,11 @@ def read_source(file: Path) -> bytes:
 
 
 def import_object(module: str, attribute: str, folder: Path) -> object:
-    """Return an object of a module, which is searched in ``folder`` first. **Raises** UsageError."""
+    """Return an object of a module, which is searched in ``folder`` first.
+
+    Raises:
+        UsageError: The module cannot be imported, or has no such object.
+    """
     candidate: object = import_module(module, folder)
     for part in attribute.split("."):
         if not hasattr(candidate, part):
@@ -194,34 +236,51 @@ _imported: dict[Path, bytes] = {}
 
 
 def import_current(source: str, code: Code) -> object:
-    """Return ``module:object`` or ``file.py:object`` as the files of ``code`` define it now. **Raises** UsageError.
+    """Return ``module:object`` or ``file.py:object`` as the files of ``code`` define it now.
 
-    Python keeps modules, for example in a notebook. If it has another version of these files, or modules of the same
+    Python caches modules, for example in a notebook. If it has another version of these files, or modules of the same
     names from another folder, they are imported again. Otherwise a digest would name code that did not run.
+
+    Raises:
+        UsageError: The import fails, or a file has the name of another module that is already imported.
     """
     contents = {file.resolve(): read_source(file) for file in code.files}
-    names = {".".join(file.relative_to(code.folder).with_suffix("").parts) for file in code.files}
-    names = {name.removesuffix(".__init__") for name in names} & sys.modules.keys()
-    loaded = {name: Path(getattr(sys.modules[name], "__file__", None) or name).resolve() for name in sorted(names)}
-    for name, file in loaded.items():
-        if file not in contents and file not in _imported:
-            raise UsageError(f"Python has already imported another module {name!r} ({file}); rename your own.")
-    is_changed = any(_imported.get(file, content) != content for file, content in contents.items())
-    if is_changed or not contents.keys() >= set(loaded.values()):
-        for name in names:
-            del sys.modules[name]
+    _unload_stale_modules(code, contents)
+
     for file in code.files:
         if _imported.get(file.resolve()) != contents[file.resolve()]:  # bytecode may be that of another version
             with contextlib.suppress(OSError):
                 Path(importlib.util.cache_from_source(str(file))).unlink()
     importlib.invalidate_caches()
     _imported.update(contents)
+
     module, _, attribute = source.partition(":")
     return import_object(Path(module).stem if module.endswith(".py") else module, attribute, code.folder)
 
 
+def _unload_stale_modules(code: Code, contents: Mapping[Path, bytes]) -> None:
+    """Remove all modules of ``code`` from ``sys.modules`` if any of them has changed, or came from another folder."""
+    dotted_paths = (".".join(file.relative_to(code.folder).with_suffix("").parts) for file in code.files)
+    names = {path.removesuffix(".__init__") for path in dotted_paths} & sys.modules.keys()
+
+    loaded = {name: Path(getattr(sys.modules[name], "__file__", None) or name).resolve() for name in sorted(names)}
+    for name, file in loaded.items():
+        if file not in contents and file not in _imported:
+            raise UsageError(f"Python has already imported another module {name!r} ({file}); rename your own.")
+
+    has_changed = any(_imported.get(file, content) != content for file, content in contents.items())
+    is_from_elsewhere = any(file not in contents for file in loaded.values())
+    if has_changed or is_from_elsewhere:
+        for name in names:
+            del sys.modules[name]
+
+
 def import_module(module_name: str, folder: Path) -> ModuleType:
-    """Return a user's module, which is searched in ``folder`` first. **Raises** UsageError."""
+    """Return a user's module, which is searched in ``folder`` first.
+
+    Raises:
+        UsageError: The module or one of its imports is missing, or importing it raises any error.
+    """
     try:
         with _looking_first(folder), explaining_missing_extras():
             return importlib.import_module(module_name)

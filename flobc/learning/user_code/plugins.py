@@ -54,12 +54,15 @@ def list_installed(group: str) -> dict[str, str]:
 def split_arguments(text: str) -> tuple[str, str]:
     """Return the name and the arguments in ``NAME[:key=value,...]``. The name may be ``module:object``.
 
-    >>> split_arguments("mine:bulyan:f=2"), split_arguments("mine:bulyan"), split_arguments("gaussian:std=1")
-    (('mine:bulyan', 'f=2'), ('mine:bulyan', ''), ('gaussian', 'std=1'))
+    Examples:
+        >>> split_arguments("mine:bulyan:f=2"), split_arguments("mine:bulyan"), split_arguments("gaussian:std=1")
+        (('mine:bulyan', 'f=2'), ('mine:bulyan', ''), ('gaussian', 'std=1'))
     """
     first, _, rest = text.partition(":")
     second, _, arguments = rest.partition(":")
-    return (first, rest) if "=" in second or not second else (f"{first}:{second}", arguments)
+    if not second or "=" in second:
+        return first, rest
+    return f"{first}:{second}", arguments
 
 
 def is_plugin(text: str, group: str) -> bool:
@@ -69,9 +72,20 @@ def is_plugin(text: str, group: str) -> bool:
 
 
 def find_source(name: str, group: str, what: str, shipped: Collection[str] = ()) -> str:
-    """Return ``module:object`` for a name that is not shipped. **Raises** UsageError that suggests a similar name."""
+    """Return ``module:object`` for a name that is not shipped.
+
+    Args:
+        name: ``module:object``, or the name of an entry point.
+        group: The group of entry points to search.
+        what: ``attack`` or ``rule``, for the message.
+        shipped: The shipped names, which the message suggests too.
+
+    Raises:
+        UsageError: There is no such entry point. The message suggests a similar name.
+    """
     if ":" in name:
         return name
+
     installed = list_installed(group)
     if name not in installed:
         known = [*shipped, *installed]
@@ -81,7 +95,11 @@ def find_source(name: str, group: str, what: str, shipped: Collection[str] = ())
 
 
 def require_code(source: str, directory: Path | None = None) -> Code:
-    """Return the files of ``module:object``, without importing them. **Raises** UsageError if there are none."""
+    """Return the files of ``module:object``, without importing them.
+
+    Raises:
+        UsageError: There is no such file.
+    """
     module = source.partition(":")[0]
     code = find_code(module, directory or Path.cwd())
     if code is None:
@@ -93,32 +111,51 @@ def require_code(source: str, directory: Path | None = None) -> Code:
 
 
 def load_plugin(source: str) -> Any:
-    """Import and return ``module:object``. The module ``__main__`` is the running program. **Raises** UsageError."""
+    """Import and return ``module:object``. The module ``__main__`` is the running program.
+
+    Raises:
+        UsageError: The object cannot be found or imported.
+    """
     module, _, name = source.partition(":")
-    return (
-        import_object(module, name, Path.cwd()) if module == PROGRAM else import_current(source, require_code(source))
-    )
+    if module == PROGRAM:
+        return import_object(module, name, Path.cwd())
+    return import_current(source, require_code(source))
 
 
 def read_arguments(
     text: str, target: Callable[..., Any], what: str, *, inputs: int = 0, minimum: float = -math.inf
 ) -> dict[str, Any]:
-    """Return ``key=value,...`` as keyword arguments of ``target``, which also gets ``inputs`` positional ones.
+    """Parse the options of an attack or a rule.
 
-    A value has the type of its parameter's annotation or default. **Raises** UsageError that names ``what``.
+    Args:
+        text: The options as ``key=value,...``.
+        target: The function or class that gets them. A value has the type of its parameter's annotation or default.
+        what: What ``target`` is, for messages.
+        inputs: How many positional arguments ``target`` gets before the options.
+        minimum: The smallest number that an option may be.
+
+    Returns:
+        Keyword arguments for ``target``.
+
+    Raises:
+        UsageError: An option is unknown, repeated, missing or invalid.
     """
     signature = inspect.signature(target)
     known = dict(list(signature.parameters.items())[inputs:])
+
     values = {}
-    for key, _, value in (part.partition("=") for part in text.split(",") if part):
+    for option in filter(None, text.split(",")):
+        key, _, value = option.partition("=")
         if key not in known:
             choices = f"Use {', '.join(known)}." if known else "It takes no options."
             raise UsageError(f"The {what} has no option {key!r}{suggest(key, known)} {choices}")
         if key in values:
             raise UsageError(f"The option {key} of the {what} is given twice; give it once.")
         values[key] = _read_value(value, known[key], f"{key} of the {what}", minimum)
+
+    placeholders = [None] * inputs
     try:
-        signature.bind(*[None] * inputs, **values)
+        signature.bind(*placeholders, **values)
     except TypeError as error:
         given = " with a context" if inputs else ""
         raise UsageError(f"The {what} cannot be called{given} ({error}); see `flobc docs plugins`.") from error
@@ -134,13 +171,18 @@ def _read_value(text: str, parameter: inspect.Parameter, what: str, minimum: flo
         if text not in ("true", "false"):
             raise UsageError(f"Expected true or false for {what}, but found {text!r}.")
         return text == "true"
+
+    parse = kind or (int if text.lstrip("-").isdecimal() else float)
     try:
-        value: float = (kind or (int if text.lstrip("-").isdecimal() else float))(text)
+        value: float = parse(text)
     except ValueError:
         value = math.nan
+
     if not (value >= minimum and abs(value) != math.inf):
-        number = ("a whole number" if kind is int else "a number") + ("" if minimum < 0 else f" of at least {minimum}")
-        raise UsageError(f"Expected {number} for {what}, but found {text!r}.")
+        expected = "a whole number" if kind is int else "a number"
+        if minimum >= 0:
+            expected += f" of at least {minimum}"
+        raise UsageError(f"Expected {expected} for {what}, but found {text!r}.")
     return value
 
 
@@ -149,11 +191,13 @@ def pin_rule(text: str) -> str:
 
     ``text`` may end with ``#DIGEST``, as a chain shows it. The code must then have this digest.
 
-    **Raises** UsageError if there is no such rule, or if it does not take these arguments.
+    Raises:
+        UsageError: There is no such rule, or it does not take these arguments.
     """
-    asked, _, digest = text.partition("#")
-    name, arguments = split_arguments(asked)
+    requested, _, digest = text.partition("#")
+    name, arguments = split_arguments(requested)
     source = find_source(name, RULE_GROUP, "rule")
+
     ordered = ",".join(sorted(filter(None, arguments.split(","))))
     pinned = str(PinnedRule(source, ordered, digest or require_code(source).compute_digest().hex()))
     if parse_pinned(pinned) is None:
@@ -161,18 +205,26 @@ def pin_rule(text: str) -> str:
             f"A chain cannot hold the name {text!r}; write module:object:key=value in ASCII, without spaces or '#', "
             f"and with at most {MAX_NAME_BYTES - 65} characters."
         )
+
     allow_rules([source])
+    # Load it now, so that wrong code or arguments are refused before a chain holds the name.
     get_function(pinned)
     return pinned
 
 
 def pin_function(function: Callable[..., Any]) -> str:
-    """Return the pinned name of a rule that a program gives as a function, and allow it. **Raises** UsageError."""
+    """Return the pinned name of a rule that a program gives as a function, and allow it.
+
+    Raises:
+        UsageError: It is not a function, or cannot be called with a context.
+    """
     from flobc.learning.user_code import function_digest  # noqa: PLC0415 - no service needs it
 
     name = re.sub(r"\W", "", function_digest.find_function(function).__name__, flags=re.ASCII) or "rule"
     plugin = _bind(function, name, "")
-    pinned = str(PinnedRule(f"{PROGRAM}:{name}", "", function_digest.compute_function_digest(function).hex()))
+    digest = function_digest.compute_function_digest(function)
+
+    pinned = str(PinnedRule(source=f"{PROGRAM}:{name}", arguments="", digest=digest.hex()))
     set_function(pinned, plugin)
     _given[pinned] = function
     return pinned
@@ -196,7 +248,10 @@ def explaining_changed_functions(params: ChainParams) -> Iterator[None]:
 def allow_rules(names: Iterable[str]) -> None:
     """Let this process import these rules if a chain names them with the digest that their code has here.
 
-    Each name is ``module:object``, ``file.py:object`` or an entry point. **Raises** UsageError for an unknown one.
+    Each name is ``module:object``, ``file.py:object`` or an entry point.
+
+    Raises:
+        UsageError: There is no such entry point.
     """
     for name in filter(None, map(str.strip, names)):
         source = find_source(split_arguments(name)[0], RULE_GROUP, "rule")
@@ -204,13 +259,21 @@ def allow_rules(names: Iterable[str]) -> None:
 
 
 def require_rules(params: ChainParams) -> None:
-    """Load the rules that these params name, before a round depends on them. **Raises** UsageError."""
+    """Load the rules that these params name, before a round depends on them.
+
+    Raises:
+        UsageError: A rule is not allowed, or its code differs from the chain's.
+    """
     for rule in list_plugin_rules(params):
         get_function(str(rule))
 
 
 def load_own_rules(params: ChainParams) -> None:
-    """Allow and load the rules of a run or system that the user continues, like its task. **Raises** UsageError."""
+    """Allow and load the rules of a run or system that the user continues, like its task.
+
+    Raises:
+        UsageError: A rule's code is missing, or differs from the chain's.
+    """
     allow_rules(rule.source for rule in list_plugin_rules(params))
     require_rules(params)
 
@@ -227,7 +290,7 @@ def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Plugin:
 
 
 def _bind(function: object, source: str, arguments: str) -> Plugin:
-    """Return a function with its arguments, in the form in which the protocol calls it. **Raises** UsageError."""
+    """Return a function with its arguments, in the form in which the protocol calls it."""
     from flobc.learning.user_code.rule_state import decode_state, encode_state  # noqa: PLC0415 - few chains need it
 
     if inspect.isclass(function) or not callable(function):

@@ -14,7 +14,12 @@ from typing import Any
 
 @dataclass
 class References:
-    """The ``values`` other than code, each with its name, and all ``names`` of variables and attributes in the code."""
+    """What some code refers to.
+
+    Attributes:
+        values: The values other than code, each with the name under which it was found.
+        names: All names of variables and attributes in the code.
+    """
 
     values: list[tuple[str, Any]] = field(default_factory=list)
     names: set[str] = field(default_factory=set)
@@ -24,32 +29,48 @@ def find_references(*roots: Any) -> References:
     """Follow functions and classes through the user's code. Installed libraries are not searched."""
     found = References()
     waiting = [("", root) for root in roots]
-    seen: dict[int, Any] = {}
+    seen: dict[int, Any] = {}  # holds each value, so that no other one can get its id
     while waiting:
         name, value = waiting.pop()
-        if id(value) in seen:
-            continue
-        seen[id(value)] = value
-        if inspect.isfunction(value):
-            waiting += list_enclosed(value)
-            if _is_own(value.__module__):
-                names = sorted(set(_list_names(value.__code__)))
-                found.names.update(names)
-                waiting += _list_globals(value, names)
-        elif inspect.ismethod(value):
-            waiting += [(name, value.__func__), (name, value.__self__)]
-        elif isinstance(value, partial):
-            waiting += [(name, each) for each in (value.func, *value.args, *value.keywords.values())]
-        elif hasattr(type(value), "cache_info") or isinstance(value, staticmethod | classmethod):
-            waiting.append((name, value.__wrapped__))
-        elif inspect.isclass(value):
-            members = (item for kind in value.__mro__ if _is_own(kind.__module__) for item in vars(kind).items())
-            waiting += [(key, member) for key, member in members if callable(member) or not key.startswith("__")]
-        elif not inspect.ismodule(value):
-            found.values.append((name, value))
-            if _is_own(type(value).__module__):
-                waiting += [(name, type(value)), *getattr(value, "__dict__", {}).items()]
+        if id(value) not in seen:
+            seen[id(value)] = value
+            waiting += _visit(name, value, found)
     return found
+
+
+def _visit(name: str, value: Any, found: References) -> Iterator[tuple[str, Any]]:
+    """Add a value, or the names in its code, to ``found``. Yield the values that it refers to, with their names."""
+    if inspect.isfunction(value):
+        yield from list_enclosed(value)
+        if _is_own(value.__module__):
+            names = sorted(set(_list_names(value.__code__)))
+            found.names.update(names)
+            yield from _list_globals(value, names)
+
+    elif inspect.ismethod(value):
+        yield name, value.__func__
+        yield name, value.__self__
+    elif isinstance(value, partial):
+        yield from ((name, part) for part in (value.func, *value.args, *value.keywords.values()))
+    elif hasattr(type(value), "cache_info") or isinstance(value, staticmethod | classmethod):
+        yield name, value.__wrapped__
+    elif inspect.isclass(value):
+        yield from _list_class_attributes(value)
+
+    elif not inspect.ismodule(value):
+        found.values.append((name, value))
+        if _is_own(type(value).__module__):
+            yield name, type(value)
+            yield from getattr(value, "__dict__", {}).items()
+
+
+def _list_class_attributes(kind: type) -> Iterator[tuple[str, Any]]:
+    """Yield the methods and constants that a class has from the user's code."""
+    for base in kind.__mro__:
+        if _is_own(base.__module__):
+            for name, attribute in vars(base).items():
+                if callable(attribute) or not name.startswith("__"):
+                    yield name, attribute
 
 
 def list_enclosed(function: Any) -> Iterator[tuple[str, Any]]:
@@ -77,6 +98,12 @@ def _list_names(code: CodeType) -> Iterator[str]:
 
 
 def _is_own(module: str | None) -> bool:
+    """Return whether a module is the user's, and not part of FLoBC, of Python or of an installed library."""
     package = (module or "").partition(".")[0]
+    if package == "__main__":
+        return True
+    if package == "flobc" or package in sys.stdlib_module_names:
+        return False
+
     file = getattr(sys.modules.get(package), "__file__", None) or ""
-    return package == "__main__" or not (package in ("flobc", *sys.stdlib_module_names) or "-packages" in file)
+    return "-packages" not in file

@@ -18,15 +18,18 @@ _NUMBERS = "biuf"
 def encode_state(name: str, state: dict[Any, Any]) -> bytes:
     """Return the state of the rule with this pinned name. An empty one has no bytes.
 
-    **Raises** TypeError for a value of another type than ``Context.state`` allows.
+    Raises:
+        TypeError: A value has another type than ``Context.state`` allows.
 
-    >>> decode_state("rule", encode_state("rule", {b"key": [1, (2.5, None)]}))
-    {b'key': [1, (2.5, None)]}
+    Examples:
+        >>> decode_state("rule", encode_state("rule", {b"key": [1, (2.5, None)]}))
+        {b'key': [1, (2.5, None)]}
     """
     if type(state) is not dict:
         raise TypeError(f"the state must remain a dictionary, but is a {type(state).__name__}")
     if not state:
         return b""
+
     arrays: list[bytes] = []
     line = json.dumps([name, _describe(state, arrays)], separators=(",", ":"))
     return b"".join((line.encode(), b"\n", *arrays))
@@ -34,8 +37,11 @@ def encode_state(name: str, state: dict[Any, Any]) -> bytes:
 
 def decode_state(name: str, data: bytes) -> dict[Any, Any]:
     """Return a state from certified bytes, which may be padded. It is empty if another rule than ``name`` wrote it."""
+    if not data:
+        return {}
+
     stream = io.BytesIO(data)
-    author, described = json.loads(stream.readline()) if data else (None, None)
+    author, described = json.loads(stream.readline())
     return dict(_build(described, stream)) if author == name else {}
 
 
@@ -46,10 +52,12 @@ def _describe(value: Any, arrays: list[bytes]) -> Any:
         return value
     if kind is bytes:
         return ["bytes", value.hex()]
+
     if kind in (list, tuple):
         return [kind.__name__, *(_describe(item, arrays) for item in value)]
     if kind is dict:
         return ["dict", *(_describe(part, arrays) for item in value.items() for part in item)]
+
     if kind.__module__ == "numpy" and getattr(getattr(value, "dtype", None), "kind", "O") in _NUMBERS:
         dtype = value.dtype.newbyteorder("<")
         arrays.append(value.astype(dtype, copy=False).tobytes())
@@ -58,8 +66,10 @@ def _describe(value: Any, arrays: list[bytes]) -> Any:
 
 
 def _build(described: Any, stream: io.BytesIO) -> Any:
+    """Return the value that ``_describe`` turned into JSON. ``stream`` stands at the numbers of its first array."""
     if not isinstance(described, list):
         return described
+
     kind, *parts = described
     if kind == "bytes":
         return bytes.fromhex(parts[0])
@@ -68,7 +78,8 @@ def _build(described: Any, stream: io.BytesIO) -> Any:
 
         dtype, *shape = parts
         data = stream.read(np.dtype(dtype).itemsize * math.prod(shape))
-        return np.frombuffer(data, dtype).reshape(shape).copy()[()]
+        return np.frombuffer(data, dtype).reshape(shape).copy()[()]  # [()] makes a scalar of the shape ()
+
     items = [_build(part, stream) for part in parts]
     if kind == "dict":
         return dict(zip(items[::2], items[1::2], strict=True))

@@ -46,17 +46,20 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
 
     The result is None for a task that is part of FLoBC, and if the name leads to no file.
 
-    **Raises** DataError if a file cannot be read.
+    Raises:
+        DataError: A file cannot be read.
     """
     directory = directory or Path.cwd()
     name, colon, rest = text.partition(":")
     if name in (*shipped_names(), DATA):
         return None
+
     if name == SCRIPT:
         script = split_script_name(rest)[0]
         code = find_code(script, directory)
         common = (directory / script).with_suffix(COMMON_SUFFIX)
         return replace(code, files=(*code.files, common)) if code and common.is_file() else code
+
     if name == FLOWER:
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
     return find_code(name, directory) if colon or name.endswith(".py") else None
@@ -74,44 +77,57 @@ def guess_torch_use(text: str) -> bool:
 
 
 def compute_code_digest(text: str) -> bytes:
-    """Return the digest of a task's code, or no bytes if it has no code of its own. **Raises** DataError."""
+    """Return the digest of a task's code, or no bytes if it has no code of its own.
+
+    Raises:
+        DataError: A file cannot be read.
+    """
     code = find_task_code(text)
     return b"" if code is None else code.compute_digest()
 
 
 def validate_same_code(name: str, digest: bytes) -> None:
-    """Check that the task ``name`` has the agreed code and requirements here, without importing it (CHAIN-30).
+    """Check that a task has the agreed code and requirements here, without importing it (CHAIN-30).
 
-    ``digest`` is that of a genesis. If it is empty, the name must lead to no code.
+    Args:
+        name: The task's name in the genesis.
+        digest: The digest of its code in the genesis. If it is empty, the name must lead to no code.
 
-    **Raises** UsageError.
+    Raises:
+        UsageError: The code is missing here, has no source, or has another digest.
     """
-    own = compute_code_digest(name)
-    if digest and not own:
+    actual = compute_code_digest(name)
+    if digest and not actual:
         raise UsageError(
             f"The code of the chain's task {name} is not in {Path.cwd()}; start in the task's folder, or use "
             "the task's image."
         )
+
     module, colon, _ = name.partition(":")
-    if (
-        not own
-        and colon
-        and module not in (*shipped_names(), DATA, SCRIPT, FLOWER)
-        and find_package(module, Path.cwd())
-    ):
+    names_module = colon and module not in (*shipped_names(), DATA, SCRIPT, FLOWER)
+    if not actual and names_module and find_package(module, Path.cwd()):
         raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
-    if own != digest:
+
+    if actual != digest:
         raise UsageError(
             f"The code or the requirements of the task {name} differ from the chain's (digest "
-            f"{own.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the files "
+            f"{actual.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the files "
             "with which the chain was created."
         )
 
 
 def warn_of_other_versions(name: str) -> None:
-    """Warn if the installed packages are not those that a task requires. **Raises** DataError."""
+    """Warn if the installed packages are not those that a task requires.
+
+    Raises:
+        DataError: A file of the task cannot be read.
+    """
     code = find_task_code(name)
-    if code is not None and (unmet := ", ".join(list_unmet(code.requirements))):
+    if code is None:
+        return
+
+    unmet = ", ".join(list_unmet(code.requirements))
+    if unmet:
         logger.warning(
             "The task %s requires %s, so its results may differ from those of other parties; install these versions.",
             name,
@@ -123,12 +139,14 @@ def _find_flower_code(folder: Path) -> Code | None:
     project = folder / PROJECT
     if not project.is_file():
         return None
+
     try:
         declared = tomllib.loads(read_source(project).decode())
         modules = [name.partition(":")[0] for name in declared["tool"]["flwr"]["app"]["components"].values()]
         dependencies = [" ".join(line.split()) for line in declared["project"].get("dependencies", ())]
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(f"{project} does not describe a Flower app ({error!r}); compare it with flwr new.") from error
+
     code = collect(folder, [file for module in modules for file in list_files(folder, module)])
     # Each once, because a site writes all of them into its requirements.txt.
     requirements = tuple(dict.fromkeys((*dependencies, *code.requirements)))

@@ -21,11 +21,16 @@ def split_flower_name(text: str) -> tuple[str, str]:
 
 
 def split_script_name(text: str) -> tuple[str, list[str]]:
-    """Return the file and the arguments in ``FILE ARGUMENT...``, as a shell splits them. **Raises** UsageError."""
+    """Return the file and the arguments in ``FILE ARGUMENT...``, as a shell splits them.
+
+    Raises:
+        UsageError: A quote is not closed, or the first word is not a Python file.
+    """
     try:
         file, *arguments = shlex.split(text) or [""]
     except ValueError as error:
         raise UsageError(f"The script's command {text!r} cannot be read ({error}); check its quotes.") from error
+
     if not file.endswith(".py"):
         raise UsageError(
             f"{SCRIPT}: must be followed by a Python file, not {file!r}; a launcher belongs into FLOBC_LAUNCHER."
