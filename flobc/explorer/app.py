@@ -82,6 +82,7 @@ class TimeoutH11Protocol(H11Protocol):
         awaited = self.conn.their_state
         if awaited is self._awaited:
             return
+
         self._clear_deadline()
         limit_s = {h11.IDLE: HEAD_S, h11.SEND_BODY: BODY_S}.get(awaited)
         if limit_s is not None:
@@ -196,7 +197,9 @@ def build_site(explorer: Explorer, host: str) -> Site:
         Route("/readyz", pages.ready),
         Mount("/static", StaticFiles(directory=HERE / "static")),
     ]
-    handlers: Any = {HTTPException: _build_error_page(explorer), FlobcError: _build_error_page(explorer)}
+
+    error_page = _build_error_page(explorer)
+    handlers: Any = {HTTPException: error_page, FlobcError: error_page}
     site = Starlette(routes=routes, lifespan=lifespan, exception_handlers=handlers)
     return wrap(site, routes, explorer.meter, host)
 
@@ -204,9 +207,12 @@ def build_site(explorer: Explorer, host: str) -> Site:
 def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -> Site:
     """Return the application with security headers on every answer, including streams and errors.
 
-    An answer's own headers take precedence. ``meter`` counts and times each answer under the path of its route.
-    On a local ``host``, requests for other names are refused, because any web site can point its own name at this
-    machine (DNS rebinding).
+    Args:
+        site: The ASGI application. The headers that it sets itself take precedence.
+        routes: Its routes, whose paths label the metrics.
+        meter: Counts and times each answer.
+        host: The host on which it is served. If that is local, requests for other names are refused, because any web
+            site can point its own name at this machine (DNS rebinding).
     """
     if host in LOCAL_HOSTS:
         site = TrustedHostMiddleware(site, LOCAL_HOSTS)
@@ -219,16 +225,18 @@ def wrap(site: Site, routes: Sequence[Route | Mount], meter: Meter, host: str) -
         async def send_and_count(message: Any) -> None:
             nonlocal is_measured
             headers = [*message.get("headers", ())]
-            is_start = message["type"] == "http.response.start"
-            defaults = (header for header in _ENCODED if header[0] not in dict(headers))
-            await send({**message, "headers": [*headers, *defaults]} if is_start else message)
             page = names.get(scope.get("endpoint"), OTHER)
-            if is_start:
+
+            if message["type"] == "http.response.start":
+                defaults = [(name, value) for name, value in _ENCODED if name not in dict(headers)]
+                await send({**message, "headers": headers + defaults})
                 meter.add("flobc_web_requests_total", page=page, status=str(message["status"]))
-                # a stream stays open, so only the time to its start is measured
+                # A stream stays open, so only the time to its start is measured.
                 is_over = any(name == b"content-type" and STREAM in value for name, value in headers)
             else:
+                await send(message)
                 is_over = not message.get("more_body", False)
+
             if is_over and not is_measured:
                 is_measured = True
                 meter.observe("flobc_web_request_seconds", time.monotonic() - start_s, page=page)
@@ -250,8 +258,9 @@ def _build_error_page(explorer: Explorer) -> Callable[[Request, Exception], Awai
 def describe_error(error: Exception) -> tuple[int, str]:
     """Return an error's status code and a message for the viewer."""
     if isinstance(error, HTTPException):
-        plain = error.detail in ("Not Found", "Method Not Allowed")
-        return error.status_code, "There is no such page; start at the overview." if plain else error.detail
+        if error.detail in ("Not Found", "Method Not Allowed"):  # Starlette's own texts
+            return error.status_code, "There is no such page; start at the overview."
+        return error.status_code, error.detail
     if isinstance(error, TransientError):
         return 503, str(error)
     if isinstance(error, VerificationError):
@@ -293,7 +302,7 @@ class _Live:
             await asyncio.sleep(POLL_S)
 
     def _send(self, request: Request, stream: AsyncIterator[bytes]) -> Response:
-        """Start a stream. **Raises** HTTPException if the limit is reached."""
+        """Start a stream, or answer with status 503 if the limit is reached."""
         address = "" if request.client is None else request.client.host
         if not self._limiter.take(address):
             raise HTTPException(503, "Too many viewers have live updates; reload the page instead.")

@@ -26,20 +26,21 @@ STOP_S = 10.0
 class BackgroundExplorer:
     """Serves a run's directory as web pages on this machine, until ``stop`` or the end of this process.
 
-    **Raises** UsageError if the port is not available.
+    Raises:
+        UsageError: If the port is not available.
     """
 
     def __init__(self, port: int) -> None:
         self._listener = open_listener(f"{HOST}:{port}")
         self.address = describe_listener(self._listener, HOST)
         self._process: Process | None = None
-        self._ending, self._end = socket.socketpair()
+        self._child_end, self._parent_end = socket.socketpair()
 
     def start(self, root: Path) -> None:
         """Serve the run in ``root`` as soon as it exists."""
-        self._process = start_process(_serve, root, self._listener, self._ending)
+        self._process = start_process(_serve, root, self._listener, self._child_end)
         self._listener.close()
-        self._ending.close()
+        self._child_end.close()
 
     def wait(self) -> None:
         """Wait until the explorer ends. Without ``stop``, it ends only after an error."""
@@ -49,8 +50,9 @@ class BackgroundExplorer:
     def stop(self) -> None:
         """Stop the explorer and delete its index."""
         self._listener.close()
-        self._ending.close()
-        self._end.close()
+        self._child_end.close()
+        self._parent_end.close()
+
         if self._process is not None:
             self._process.join(STOP_S)
             if self._process.is_alive():
@@ -58,17 +60,19 @@ class BackgroundExplorer:
                 self._process.join()
 
 
-def _serve(root: Path, listener: socket.socket, ending: socket.socket) -> None:
+def _serve(root: Path, listener: socket.socket, child_end: socket.socket) -> None:
     """Run the explorer until the run's process ends or closes its end of the socket pair."""
     for number in (signal.SIGTERM, signal.SIGHUP):
-        # signals to the process group reach this process too, but only the run's process decides when to stop
+        # Signals to the process group reach this process too, but only the run's process decides when to stop.
         signal.signal(number, signal.SIG_IGN)
     os.nice(NICENESS)
+
     is_over = threading.Event()
-    threading.Thread(target=_watch, args=(ending, is_over), name="flobc-parent", daemon=True).start()
+    threading.Thread(target=_watch, args=(child_end, is_over), name="flobc-parent", daemon=True).start()
     while not is_run_directory(root):
         if is_over.wait(POLL_S):
             return
+
     reader = open_chain(root)
     load_own_rules(reader.genesis.params)  # this process belongs to the run
     server = WebServer(Explorer(reader, is_trusted=True, annotations=find_annotations(root)))
@@ -79,7 +83,7 @@ def _serve(root: Path, listener: socket.socket, ending: socket.socket) -> None:
         server.stop()
 
 
-def _watch(ending: socket.socket, is_over: threading.Event) -> None:
+def _watch(child_end: socket.socket, is_over: threading.Event) -> None:
     """Wait until the run's process closes the socket pair or ends, then set ``is_over``."""
-    ending.recv(1)
+    child_end.recv(1)
     is_over.set()

@@ -32,16 +32,18 @@ class IndexedSites:
         self._metric = metric
         self._lock = threading.Lock()
         self._totals = SiteTotals()
-        self._beginnings = index.beginnings
+        self._generation = index.generation
 
     def read_table(self, params: ChainParams) -> SiteTable | None:
         """Return the table after the newest valid block, or None. This is safe to call from any thread."""
         if not self._sites:
             return None
+
         with self._lock:
-            if self._beginnings != self._index.beginnings:
-                self._beginnings = self._index.beginnings
+            if self._generation != self._index.generation:
+                self._generation = self._index.generation
                 self._totals = SiteTotals()
+
             rows = self._index.select("SELECT figures FROM signs WHERE height > ? ORDER BY height", self._totals.height)
             for row in rows:
                 self._totals.add(BlockMeasurements(**json.loads(row["figures"])))
@@ -71,9 +73,15 @@ def list_loss_advice(index: Index, curve: Sequence[Row]) -> list[Advice]:
     losses = {row["height"]: row["loss"] for row in curve if row["loss"] is not None}
     if not losses:
         return []
-    heights = (min(losses), min(losses, key=losses.__getitem__), index.height)
-    first, best, last = (find_losses(index, height) for height in heights)
-    if first is None or best is None or last is None or not (rise := describe_rise(first, best, last)):
+
+    first = find_losses(index, min(losses))
+    best = find_losses(index, min(losses, key=losses.__getitem__))
+    last = find_losses(index, index.height)
+    if first is None or best is None or last is None:
+        return []
+
+    rise = describe_rise(first, best, last)
+    if not rise:
         return []
     sentence = "Use the best model and not the newest one, because the validators' loss has risen."
     return [Advice("rising_loss", sentence, [f"{rise}."])]
@@ -89,16 +97,19 @@ def count_summable(index: Index, last: int) -> int:
 
 def read_statement(genesis: Genesis, index: Index, first: int, last: int) -> Statement:
     """Return the statement for these heights. Blocks that are invalid or not in the index count as missing."""
-    tally = ContributionTotals(genesis)
-    tally.add(
-        (trainer, Account(np.frombuffer(values), 1, *counts))
-        for trainer, values, *counts in index.select(
-            "SELECT trainer, estimates, used, configured_at FROM accounts"
-            " WHERE height BETWEEN ? AND ? ORDER BY height, place",
-            *(first, last),
-        )
+    accounts = index.select(
+        "SELECT trainer, estimates, used, configured_at FROM accounts"
+        " WHERE height BETWEEN ? AND ? ORDER BY height, place",
+        first,
+        last,
     )
-    valid = {
-        row["height"] for row in index.select("SELECT height FROM signs WHERE height BETWEEN ? AND ?", first, last)
-    }
-    return tally.build_statement(first, last, (height for height in range(first, last + 1) if height not in valid))
+    totals = ContributionTotals(genesis)
+    totals.add(
+        (trainer, Account(np.frombuffer(estimates), 1, used, configured_at))
+        for trainer, estimates, used, configured_at in accounts
+    )
+
+    rows = index.select("SELECT height FROM signs WHERE height BETWEEN ? AND ?", first, last)
+    valid = {row["height"] for row in rows}
+    missing = (height for height in range(first, last + 1) if height not in valid)
+    return totals.build_statement(first, last, missing)

@@ -33,9 +33,12 @@ def find_defect(
 ) -> str | None:
     """Return what is wrong with a block, or None (CHAIN-6..CHAIN-8).
 
-    ``parent`` is the digest of the header at ``height`` - 1. ``with_signatures`` also checks the votes and the
-    signatures of updates in the body. ``client`` always stays at the genesis, so that it can also check the blocks
-    after a defective block.
+    Args:
+        client: It always stays at the genesis, so that it can also check the blocks after a defective block.
+        block: The block as the source serves it.
+        parent: The digest of the header at ``height`` - 1.
+        height: The height at which the source serves the block, whatever its header claims.
+        with_signatures: Whether to also check the votes and the signatures of updates in the body.
     """
     header = block.header
     body = block.body
@@ -44,8 +47,9 @@ def find_defect(
         if with_signatures:
             require_body(block)
     except VerificationError as error:
-        # leave out the height, because the page shows it
+        # Leave out the height, because the page shows it.
         return str(error).removeprefix(f"height {error.height} breaks ")
+
     roots = (
         compute_decisions_root(body.decisions),
         compute_evidence_root(body.evidence),
@@ -74,8 +78,10 @@ logger = logging.getLogger(__name__)
 class FollowerStatus:
     """The explorer's progress.
 
-    ``height``: newest indexed block. ``target``: the source's height at the explorer's last request. ``trouble``: why
-    no blocks arrive, or None.
+    Attributes:
+        height: The newest indexed block.
+        target: The source's height at the explorer's last request, or None before its first answer.
+        trouble: Why no blocks arrive, or None.
     """
 
     height: int
@@ -98,15 +104,18 @@ class Indexer:
         self._reader = reader
         self._index = index
         self._client = reader.light_client
+
         self._parent: bytes | None = None
         self._target: int | None = None
         self._trouble: str | None = None
         self._waiting: list[IndexedBlock] = []
+        self._is_index_confirmed = index.height == 0
+
         self.core: CoreState | None = None
         """The newest valid core state that the source has given."""
         self.names: Mapping[bytes, str] = reader.genesis.names
         """The names of the nodes that are known so far. A new name makes a new mapping."""
-        self._is_own_past = index.height == 0
+
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-explorer", daemon=True)
 
@@ -145,38 +154,35 @@ class Indexer:
             self._on_change(self.condition)
 
     def _follow(self) -> None:
-        """Follow the chain until an error occurs.
-
-        **Raises** FlobcError. Blocks received before the error are indexed.
-        """
+        """Follow the chain until an error occurs. The blocks received before the error are still indexed."""
         target = self._reader.read_height()
-        if not self._is_own_past:
-            self._require_own_past()
+        if not self._is_index_confirmed:
+            self._confirm_index()
             with closing(self._reader.reopen()) as reader:  # a chain that has ended sends no further state
                 self._add_names(read_names(reader))
+
         self._target = target  # from now on, pages may say that the index is up to date
         if self._index.height >= self._target:
             self._trouble = None
         self._on_change(self.condition)
+
         first = max(self._index.height + 1, self._reader.read_first())
         if first > self._index.height + 1:
             self._index.clear()  # the source has deleted the next block, and the index has no gaps
         self._waiting = []
-        # if the parent is unknown, the certificate alone proves the first block
+        # If the parent is unknown, the certificate alone proves the first block.
         self._parent = self._read_head() if first == self._index.height + 1 else None
+
         try:
             for height, seen in enumerate(self._reader.follow(first, states=True), first):
                 if self._stopping.is_set():
                     return
                 self._take(height, seen)
         finally:
-            self._enter()
+            self._flush()
 
-    def _require_own_past(self) -> None:
-        """Clear the stored index if the source's chain does not contain the newest indexed block.
-
-        **Raises** FlobcError.
-        """
+    def _confirm_index(self) -> None:
+        """Clear the stored index if the source's chain does not contain the newest indexed block."""
         height = self._index.height
         certified = [] if height < self._reader.read_first() else self._reader.read_headers(height, 1)
         if not certified or compute_header_digest(certified[0].header) != self._read_head():
@@ -184,8 +190,8 @@ class Indexer:
             self._index.clear()
         else:
             with suppress(VerificationError):  # the index has this defect already
-                self._client.require_certified(certified[0].header, certified[0].certificate)  # learns who is in force
-        self._is_own_past = True
+                self._client.require_certified(certified[0].header, certified[0].certificate)  # learns the validators
+        self._is_index_confirmed = True
 
     def _read_head(self) -> bytes:
         """Return the digest of the newest indexed header, or of the genesis if there is none."""
@@ -193,37 +199,39 @@ class Indexer:
         return self._client.head_digest if row is None else bytes(row["digest"])
 
     def _take(self, height: int, seen: SeenBlock) -> None:
-        target = self._target or 0
-        is_new = height > target
+        """Examine a block, and queue it for the index."""
         if seen.missing is not None:
             defect: str | None = f"its body is not available: {seen.missing}"
         else:
             parent = self._parent or seen.block.header.parent
             defect = find_defect(self._client, seen.block, parent, height, with_signatures=False)
         self._parent = compute_header_digest(seen.block.header)
-        core = seen.core if defect is None else None  # do not use the state in an invalid block
-        self.core = core or self.core
-        if core is not None:
-            self._add_names(core.names)
-        seen_s = time.time() if is_new else None
-        self._waiting.append(
-            IndexedBlock(height, seen.block, core, defect, seen_s, self._client.get_configuration(height))
-        )
         if defect is not None:
             logger.warning("block %d is invalid: %s", height, defect, extra={"height": height})
+
+        core = seen.core if defect is None else None  # do not use the state in an invalid block
+        if core is not None:
+            self.core = core
+            self._add_names(core.names)
+
+        target = self._target or 0
+        seen_s = time.time() if height > target else None
+        configuration = self._client.get_configuration(height)
+        self._waiting.append(IndexedBlock(height, seen.block, core, defect, seen_s, configuration))
+
         if height >= target or len(self._waiting) >= BATCH:
-            self._enter()
+            self._flush()
         if height % FORGET_EVERY == 0:
             self._index.forget_before(self._reader.read_first())
         if height == target:
-            # blocks made during catch-up have no known arrival time
+            # Blocks made during catch-up have no known arrival time.
             self._target = max(height, self._reader.read_height())
 
     def _add_names(self, names: Mapping[bytes, str]) -> None:
         if not names.keys() <= self.names.keys():
             self.names = {**self.names, **names}
 
-    def _enter(self) -> None:
+    def _flush(self) -> None:
         """Add the waiting blocks to the index and notify listeners."""
         if self._waiting and not self._stopping.is_set():
             self._index.add(self._waiting)
@@ -290,6 +298,7 @@ class EventBroadcaster:
         woken = asyncio.Event()
         self._streams.add(woken)
         self._on_viewers(len(self._streams))
+
         try:
             yield f"retry: {RETRY_MS}\n\n".encode()
             yield encode_event(self._render())

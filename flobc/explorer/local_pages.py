@@ -43,9 +43,19 @@ Resolver = Callable[[str], Page | bytes]
 
 @contextmanager
 def serving_locally(resolve: Resolver, host: str, port: int) -> Iterator[str]:
-    """Context manager: serve pages, and yield their URL. **Raises** UsageError unless the address is local and free."""
+    """Context manager: serve pages, and yield their URL.
+
+    Args:
+        resolve: Returns the content at a path. It is called from several threads.
+        host: A name of this machine. No other is allowed, because the pages have no login.
+        port: The port, or 0 for any free one.
+
+    Raises:
+        UsageError: If the address is not local, or not free.
+    """
     if host not in LOCAL_HOSTS:
         raise UsageError("These pages have no login, so they stay on this machine; leave --host out, and use ssh -L.")
+
     with open_listener(f"{host}:{port}") as listener:
         server = uvicorn.Server(build_config(_build_site(resolve, host)))
         thread = threading.Thread(target=server.run, args=([listener],), name="flobc-web", daemon=True)
@@ -70,6 +80,7 @@ def _build_site(resolve: Resolver, host: str) -> Site:
         except (FlobcError, OSError) as error:
             status = 404 if isinstance(error, NotFoundError) else 503
             content = Page("steward_error.html", {"sentence": str(error)})
+
         if isinstance(content, Page):
             page = templates.get_template(content.template).render(content.values)
             return HTMLResponse(page, status, {"cache-control": "no-store"})  # findings may quote patients' data

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -20,12 +21,17 @@ MAX_FOUND = 20
 RECENT_UPDATES = 10
 """A standing follows from this many updates: one bad round does not change it, and a good past does not hide it."""
 
+_TOTALS_BETWEEN = (
+    "SELECT TOTAL(accepted), TOTAL(rejected), TOTAL(unused), TOTAL(evidence), TOTAL(size_bytes), COUNT(defect)"
+    " FROM blocks WHERE height > ? AND height <= ?"
+)
+
 
 @dataclass(frozen=True)
 class Page:
     """One page of a list, newest first.
 
-    ``older``, ``newer``: positions at which the neighbouring pages start, or None.
+    ``older`` and ``newer`` are the positions at which the neighbouring pages start, or None.
     """
 
     rows: Sequence[Row]
@@ -44,6 +50,14 @@ class Totals(NamedTuple):
     broken: int = 0
 
 
+class _CachedTotals(NamedTuple):
+    """The ``totals`` up to ``height``. They hold only for this ``generation`` of the index."""
+
+    generation: int
+    height: int = 0
+    totals: Totals = Totals()
+
+
 @dataclass(frozen=True)
 class SearchResult:
     """A search result: its ``kind``, its name, and the path of its page."""
@@ -58,23 +72,19 @@ class Queries:
 
     def __init__(self, index: Index) -> None:
         self._index = index
-        self._totals = (index.beginnings, 0, Totals())
+        self._cached_totals = _CachedTotals(index.generation)
 
     def read_totals(self) -> Totals:
         """Return the totals. They are cached, so that only blocks since the last call are read."""
-        beginnings, upto, before = self._totals
-        if beginnings != self._index.beginnings:
-            beginnings = self._index.beginnings
-            upto = 0
-            before = Totals()
+        cached = self._cached_totals
+        if cached.generation != self._index.generation:
+            cached = _CachedTotals(self._index.generation)
+
         height = self._index.height
-        (row,) = self._index.select(
-            "SELECT TOTAL(accepted), TOTAL(rejected), TOTAL(unused), TOTAL(evidence), TOTAL(size_bytes), COUNT(defect)"
-            " FROM blocks WHERE height > ? AND height <= ?",
-            *(upto, height),
-        )
-        totals = Totals(*(old + int(new) for old, new in zip(before, row, strict=True)))
-        self._totals = (beginnings, height, totals)
+        (added,) = self._index.select(_TOTALS_BETWEEN, cached.height, height)
+        totals = Totals._make(old + int(new) for old, new in zip(cached.totals, added, strict=True))
+
+        self._cached_totals = _CachedTotals(cached.generation, height, totals)
         return totals
 
     def read_block(self, height: int) -> Row | None:
@@ -83,7 +93,7 @@ class Queries:
 
     def list_blocks(self, before: int | None = None, count: int = PAGE) -> Page:
         """Return blocks below the height ``before`` (default: the newest blocks)."""
-        return self._turn("SELECT * FROM blocks WHERE height < ? ORDER BY height DESC LIMIT ?", before, count)
+        return self._read_page("SELECT * FROM blocks WHERE height < ? ORDER BY height DESC LIMIT ?", before, count)
 
     def list_broken(self) -> Sequence[Row]:
         """Return the first invalid blocks."""
@@ -112,14 +122,15 @@ class Queries:
             top,
             PAGE + 1,
         )
+
         older = None
         if len(rows) > PAGE:
             cut = rows[PAGE]["height"]
-            # a block's updates stay together, unless one block alone fills the page
-            kept = [row for row in rows[:PAGE] if row["height"] > cut] or rows[:PAGE]
-            rows = kept
-            older = kept[-1]["height"]
-        return Page(rows, older, None if before is None else self._index.height + 1)
+            # A block's updates stay together, unless one block alone fills the page.
+            rows = [row for row in rows[:PAGE] if row["height"] > cut] or rows[:PAGE]
+            older = rows[-1]["height"]
+        newer = None if before is None else self._index.height + 1
+        return Page(rows, older, newer)
 
     def list_trainers(self, first: int = 0) -> Page:
         """Return the trainers, sorted from most to least trust, at the newest height with a known state.
@@ -135,8 +146,10 @@ class Queries:
             PAGE + 1,
             first,
         )
+
         older = first + PAGE if len(rows) > PAGE else None
-        return Page(rows[:PAGE], older, max(0, first - PAGE) if first else None)
+        newer = max(0, first - PAGE) if first else None
+        return Page(rows[:PAGE], older, newer)
 
     def count_outcomes(self, trainer: bytes) -> Sequence[Row]:
         """Return, for each outcome, the number and the mean score of a trainer's updates."""
@@ -184,13 +197,14 @@ class Queries:
 
     def read_shares(self, trainers: Sequence[bytes], heights: range) -> dict[bytes, dict[int, float]]:
         """Return each trainer's part of all weight, from 0 to 1, at those of ``heights`` at which it has an update."""
-        shares: dict[bytes, dict[int, float]] = {trainer: {} for trainer in trainers}
-        within = f"height IN ({', '.join('?' * len(heights))})"
-        sql = f"SELECT height, TOTAL(weight) FROM updates WHERE {within} {{}} GROUP BY height"
-        totals = {row[0]: row[1] for row in self._index.select(sql.format(""), *heights)}
+        placeholders = ", ".join("?" * len(heights))
+        weights = f"SELECT height, TOTAL(weight) total FROM updates WHERE height IN ({placeholders})"
+        totals = {row["height"]: row["total"] for row in self._index.select(f"{weights} GROUP BY height", *heights)}
+
+        shares = {}
         for trainer in trainers:
-            for height, weight in self._index.select(sql.format("AND trainer = ?"), *heights, trainer):
-                shares[trainer][height] = weight / (totals.get(height) or 1)
+            rows = self._index.select(f"{weights} AND trainer = ? GROUP BY height", *heights, trainer)
+            shares[trainer] = {height: weight / (totals.get(height) or 1) for height, weight in rows}
         return shares
 
     def read_curve(self) -> Sequence[Row]:
@@ -210,7 +224,7 @@ class Queries:
     def list_work(self, validator: bytes, before: int | None = None) -> Page:
         """Return a validator's votes and seals in each block below the height ``before``."""
         sql = "SELECT * FROM work WHERE validator = ? AND height < ? ORDER BY height DESC LIMIT ?"
-        return self._turn(sql, before, PAGE, validator)
+        return self._read_page(sql, before, PAGE, validator)
 
     def read_work_curve(self, validator: bytes) -> Sequence[Row]:
         """Return a validator's distance from the median by height, with at most ``MAX_POINTS`` points."""
@@ -247,8 +261,8 @@ class Queries:
 
     def search(self, digits: str) -> list[SearchResult]:
         """Return everything with a digest, id or key that begins with these hexadecimal digits."""
-        low = bytes.fromhex(digits.ljust(64, "0"))
-        high = bytes.fromhex(digits.ljust(64, "f"))
+        low, high = _find_range(digits)
+
         results: list[SearchResult] = []
         for table, column, kind, path in (
             ("blocks", "digest", "block {height}", "/blocks/{height}"),
@@ -264,16 +278,14 @@ class Queries:
 
     def find_trainers(self, digits: str) -> list[bytes]:
         """Return the trainers whose public keys begin with these hexadecimal digits."""
-        low = bytes.fromhex(digits.ljust(64, "0"))
-        high = bytes.fromhex(digits.ljust(64, "f"))
-        rows = self._index.select(
+        sql = (
             "SELECT trainer FROM trust WHERE height = (SELECT MAX(height) FROM trust) AND trainer BETWEEN ? AND ?"
-            " UNION SELECT trainer FROM updates WHERE trainer BETWEEN ? AND ? ORDER BY trainer LIMIT ?",
-            *(low, high, low, high, MAX_FOUND),
+            " UNION SELECT trainer FROM updates WHERE trainer BETWEEN ? AND ? ORDER BY trainer LIMIT ?"
         )
-        return [row["trainer"] for row in rows]
+        low, high = _find_range(digits)
+        return [row["trainer"] for row in self._index.select(sql, low, high, low, high, MAX_FOUND)]
 
-    def _turn(self, sql: str, before: int | None, count: int, *values: bytes) -> Page:
+    def _read_page(self, sql: str, before: int | None, count: int, *values: bytes) -> Page:
         """Return a page of at most ``count`` rows below the height ``before``.
 
         ``sql`` must select one row per height.
@@ -281,22 +293,25 @@ class Queries:
         end = self._index.height + 1
         top = end if before is None else min(before, end)
         rows = self._index.select(sql, *values, top, count)
+
         older = rows[-1]["height"] if rows and rows[-1]["height"] > 1 else None
-        return Page(rows, older, min(top + count, end) if top < end else None)
+        newer = min(top + count, end) if top < end else None
+        return Page(rows, older, newer)
 
     def _select_thinned(self, sql: str, *values: bytes) -> list[Row]:
         """Return a query's rows at evenly spaced heights, including the newest height.
 
         ``sql`` must join the table ``points``, whose column ``height`` contains these heights.
         """
-        top = self._index.height
-        return self._index.select(
-            "WITH RECURSIVE points (height) AS (SELECT ? UNION ALL SELECT height - ? FROM points WHERE height > ?) "
-            f"{sql} ORDER BY height",
-            *(top, self.step, self.step, *values),
-        )
+        points = "WITH RECURSIVE points (height) AS (SELECT ? UNION ALL SELECT height - ? FROM points WHERE height > ?)"
+        return self._index.select(f"{points} {sql} ORDER BY height", self._index.height, self.step, self.step, *values)
 
     @property
     def step(self) -> int:
         """Distance in heights between two points of a curve."""
-        return max(1, -(-self._index.height // MAX_POINTS))
+        return max(1, math.ceil(self._index.height / MAX_POINTS))
+
+
+def _find_range(digits: str) -> tuple[bytes, bytes]:
+    """Return the lowest and the highest 32 bytes that begin with these hexadecimal digits."""
+    return bytes.fromhex(digits.ljust(64, "0")), bytes.fromhex(digits.ljust(64, "f"))

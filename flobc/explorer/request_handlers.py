@@ -42,19 +42,28 @@ _HEIGHT = re.compile(r"\d{1,18}")
 
 
 def read_height(explorer: Explorer, text: str) -> int:
-    """Return a height for which the chain has a block. **Raises** HTTPException."""
+    """Return a height for which the chain has a block.
+
+    Raises:
+        HTTPException: With status 404, if the text is no such height.
+    """
     if not _HEIGHT.fullmatch(text):
         raise HTTPException(404, "A block's height is a whole number; to find a block by its digest, use the search.")
+
     height = int(text)
     newest = explorer.index.height
     if not 1 <= height <= newest:
-        has = f"the blocks 1 to {newest}" if newest else "no blocks yet"
-        raise HTTPException(404, f"There is no block {height}: the explorer knows {has}.")
+        known = f"the blocks 1 to {newest}" if newest else "no blocks yet"
+        raise HTTPException(404, f"There is no block {height}: the explorer knows {known}.")
     return height
 
 
 def read_digest(text: str, what: str) -> bytes:
-    """Return a complete digest or key. **Raises** HTTPException."""
+    """Return a complete digest or key. ``what`` names it in the error.
+
+    Raises:
+        HTTPException: With status 404, unless the text has 64 hexadecimal digits.
+    """
     if not _DIGEST.fullmatch(text):
         raise HTTPException(
             404, f"{what} has 64 hexadecimal digits; if you know only the first digits, use the search."
@@ -65,7 +74,8 @@ def read_digest(text: str, what: str) -> bytes:
 def read_start(request: Request, name: str) -> int | None:
     """Return the position in a list at which the requested page starts, or None for the first page.
 
-    **Raises** HTTPException.
+    Raises:
+        HTTPException: With status 404, if the position is no whole number.
     """
     text = request.query_params.get(name)
     if text is None:
@@ -97,12 +107,14 @@ def search(explorer: Explorer, text: str) -> list[SearchResult]:
     results = _find_named(explorer, text.lower())
     if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
         results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
+
     digits = text.lower().removeprefix("0x")
     if not _HEX.fullmatch(digits) or len(digits) < MIN_PREFIX:
         return results
-    genesis = explorer.reader.genesis
-    if get_chain_id(genesis).hex().startswith(digits):
-        results.append(SearchResult("chain", get_chain_id(genesis).hex(), "/"))
+
+    chain = get_chain_id(explorer.reader.genesis).hex()
+    if chain.startswith(digits):
+        results.append(SearchResult("chain", chain, "/"))
     for key in explorer.reader.light_client.list_validators():
         if key.hex().startswith(digits):
             results.append(SearchResult("validator", key.hex(), f"/validators/{key.hex()}"))
@@ -242,6 +254,7 @@ class Pages:
         core = self._explorer.follower.core
         absences = () if core is None else compute_attendance(self._explorer.configuration.params, core).absences
         small = self._explorer.find_small_shares()
+
         standings = {
             row["trainer"]: describe_standing(
                 self._queries.list_recent_outcomes(row["trainer"]),
@@ -259,10 +272,13 @@ class Pages:
         counts = self._queries.count_outcomes(key)
         if newest is None and not counts:
             raise HTTPException(404, f"There is no trainer {key.hex()[:12]} in any block; see the list of trainers.")
+
         trust = [(row["height"], 100 * row["share"]) for row in self._queries.read_trust_curve(key)]
         curve = self._queries.read_weight_curve(key)
         weight = [(row["height"], 100 * row["weight"] / WEIGHT_ONE) for row in curve]
         score = [(row["height"], row["score"] / SCORE_ONE) for row in curve if row["score"] is not None]
+        shares = [Series("share of trust", trust), Series("weight in the model", weight)]
+
         return self._answer(
             "trainer.html",
             key=key,
@@ -272,12 +288,7 @@ class Pages:
             notices=self._explorer.list_advice([key]),
             page=self._queries.list_updates(key, read_start(request, "before")),
             epsilon=await run_in_threadpool(self._find_epsilon, key),
-            trust_chart=draw_chart(
-                "Shares",
-                "per cent",
-                [Series("share of trust", trust), Series("weight in the model", weight)],
-                from_zero=True,
-            ),
+            trust_chart=draw_chart("Shares", "per cent", shares, from_zero=True),
             score_chart=draw_chart("Score", "share of the loss", [Series("the validators' combined score", score)]),
         )
 
@@ -286,8 +297,9 @@ class Pages:
         obstacle = find_obstacle(self._explorer.configuration.params)
         if obstacle is not None:
             return self._answer("contribution.html", obstacle=obstacle)
-        given = [request.query_params.get(name) for name in ("from", "to")]
-        first, last = (None if text is None else read_height(self._explorer, text) for text in given)
+
+        texts = [request.query_params.get(name) for name in ("from", "to")]
+        first, last = (None if text is None else read_height(self._explorer, text) for text in texts)
         if first is not None and last is not None and first > last:
             raise HTTPException(404, f"There are no blocks from {first} to {last}; swap the two heights.")
         return await run_in_threadpool(self._answer_contribution, first or 1, last or self._explorer.index.height)
@@ -296,11 +308,13 @@ class Pages:
         explorer = self._explorer
         start = max(first, last + 1 - count_summable(explorer.index, last))
         statement = read_statement(explorer.reader.genesis, explorer.index, start, last)
+
         annotations = explorer.annotations
         bars = [
             Bar(shorten_name(annotations.get_name(item.trainer)), item.value, item.error or 0.0)
             for item in choose_extremes(statement.contributions)
         ]
+
         return self._answer(
             "contribution.html",
             obstacle=None,
@@ -339,6 +353,7 @@ class Pages:
             raise HTTPException(
                 404, f"There is no validator {key.hex()[:12]} in this chain; see the list of validators."
             )
+
         curve = [(row["height"], row["distance"] / SCORE_ONE) for row in self._queries.read_work_curve(key)]
         return self._answer(
             "validator.html",
@@ -371,20 +386,21 @@ class Pages:
         return HTMLResponse(self._explorer.render(template, **values), status)
 
     def _require_block(self, height: int) -> Block:
-        """Return a block from the source. **Raises** HTTPException, TransientError, DataError."""
+        """Return a block from the source, or answer with status 404 if the source has deleted it."""
         block = self._explorer.read_block(height)
         if block is None:
             raise HTTPException(404, f"{self._explorer.reader.name} no longer has block {height}; use another ledger.")
         return block
 
     async def _find_update(self, request: Request) -> tuple[Row, Block, UpdateProof]:
-        """Return an update's row, its block and its proof. **Raises** HTTPException, TransientError, DataError."""
+        """Return an update's row, its block and its proof, or answer with status 404."""
         update = read_digest(request.path_params["update"], "An update's id")
         row = self._queries.find_update(update)
         if row is None:
             raise HTTPException(
                 404, f"There is no update {update.hex()[:12]} in any block; it may still wait for votes."
             )
+
         block = await run_in_threadpool(self._require_block, row["height"])
         proof = find_update_proof(block, update)
         if proof is None:

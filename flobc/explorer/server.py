@@ -21,7 +21,11 @@ BACKLOG = 2_048
 
 
 def open_listener(address: str) -> socket.socket:
-    """Return a socket that listens on HOST:PORT; port 0 means any free port. **Raises** UsageError."""
+    """Return a socket that listens on HOST:PORT; port 0 means any free port.
+
+    Raises:
+        UsageError: If the address is malformed or not available.
+    """
     host, _, port = address.rpartition(":")
     try:
         return listen(host, int(port), BACKLOG)
@@ -29,9 +33,10 @@ def open_listener(address: str) -> socket.socket:
         raise UsageError(f"Cannot serve pages at {address} ({error}); choose another HOST:PORT.") from error
 
 
-def describe_listener(listener: socket.socket, host: str, is_secure: bool = False) -> str:
+def describe_listener(listener: socket.socket, host: str, *, is_secure: bool = False) -> str:
     """Return the URL of the pages; an empty ``host`` becomes localhost."""
-    return f"{'https' if is_secure else 'http'}://{host or 'localhost'}:{listener.getsockname()[1]}"
+    scheme = "https" if is_secure else "http"
+    return f"{scheme}://{host or 'localhost'}:{listener.getsockname()[1]}"
 
 
 STOP_S = 3.0
@@ -80,23 +85,25 @@ class WebServer:
     def start(self, address: str) -> str:
         """Follow the chain, serve it on HOST:PORT, and return the URL of the pages. Port 0 means any free port.
 
-        **Raises** UsageError if the address is not available or the certificate cannot be read.
+        Raises:
+            UsageError: If the address is not available or the certificate cannot be read.
         """
         return self.start_on(open_listener(address), address.rpartition(":")[0])
 
     def start_on(self, listener: socket.socket, host: str) -> str:
-        """Like ``start``, but use a socket that already listens. ``host``: host name for the URL."""
+        """Like ``start``, but use a socket that already listens. ``host`` is the host name for the URL."""
         try:
             config = build_config(build_site(self._explorer, host), self._files)
             config.load()
         except (OSError, ValueError) as error:
             listener.close()
             raise UsageError(f"Cannot use FLOBC_WEB_CERTIFICATE or FLOBC_WEB_KEY ({error}); correct them.") from error
+
         self._server = uvicorn.Server(config)
         self._thread = threading.Thread(target=self._run, args=(listener,), name="flobc-web", daemon=True)
         self._thread.start()
         self._explorer.start()
-        return describe_listener(listener, host, self._files is not None)
+        return describe_listener(listener, host, is_secure=self._files is not None)
 
     def stop(self) -> None:
         """End all streams and responses, and stop following the chain."""
@@ -114,7 +121,7 @@ class WebServer:
             try:
                 contents = [path.read_bytes() for path in files]
                 if contents != used:
-                    context.load_cert_chain(*files, "")  # do not ask for one
+                    context.load_cert_chain(*files, password="")  # or OpenSSL would prompt for one
                     used = contents
             except OSError as error:
                 logger.warning("Cannot load the renewed certificate %s yet: %s", files[0], error)
@@ -122,10 +129,12 @@ class WebServer:
     def _run(self, listener: socket.socket) -> None:
         async def serve(server: uvicorn.Server) -> None:
             to_thread.current_default_thread_limiter().total_tokens = THREADS
+
             context = server.config.ssl
             renewing = None
             if self._files is not None and context is not None:
                 renewing = asyncio.create_task(self._renew(context, self._files))
+
             await server.serve([listener])
             if renewing is not None:
                 renewing.cancel()

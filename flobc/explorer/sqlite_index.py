@@ -21,7 +21,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 
 from flobc.analysis.contribution import estimate_block
 from flobc.analysis.problem_notices import encode_symptoms, read_symptoms
@@ -52,7 +52,8 @@ logger = logging.getLogger(__name__)
 class IndexFile:
     """The file of one index. An unusable file is deleted, because the index can be rebuilt.
 
-    **Raises** UsageError if the directory cannot be used, or if another explorer uses the directory.
+    Raises:
+        UsageError: If the directory cannot be used, or if another explorer uses the directory.
     """
 
     def __init__(self, directory: Path | None, chain: bytes) -> None:
@@ -70,10 +71,11 @@ class IndexFile:
         """Return whether there is a usable index. Delete an unusable one, and log the reason."""
         if not self.path.exists():
             return False
-        trouble = find_index_problem(self.path, self.mark)
-        if trouble is None:
+        problem = find_index_problem(self.path, self.mark)
+        if problem is None:
             return True
-        logger.warning("rebuilding the index in %s: %s", self.path, trouble)
+
+        logger.warning("rebuilding the index in %s: %s", self.path, problem)
         for suffix in ("", "-wal", "-shm", "-journal"):
             self.path.with_name(NAME + suffix).unlink(missing_ok=True)
         return False
@@ -102,7 +104,7 @@ def remove_abandoned() -> None:
 
 
 def _is_locked(path: Path) -> bool:
-    """Return whether an explorer holds the lock. **Raises** OSError if the file cannot be opened."""
+    """Return whether an explorer holds the lock."""
     with path.open("a") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -119,6 +121,7 @@ def _lock(directory: Path) -> IO[str]:
         raise UsageError(
             f"Cannot store the explorer's index in {directory} ({error.strerror}); correct FLOBC_DATA."
         ) from error
+
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
@@ -146,6 +149,7 @@ def find_index_problem(path: Path, mark: tuple[int, str, bytes]) -> str | None:
             ).fetchone()
     except sqlite3.Error as error:
         return f"it cannot be read ({error})"
+
     if number != (span or 0):
         return "it lacks blocks"
     return "it has an invalid block" if defects else None
@@ -200,8 +204,11 @@ Row = sqlite3.Row
 class IndexedBlock:
     """One block to index at ``height``, whatever height its header claims.
 
-    ``defect``: what is wrong with it, or None. ``seen_s``: when the block arrived, or None if it was made before the
-    explorer followed the chain. ``configuration``: the one that certified the block; None for that of the genesis.
+    Attributes:
+        core: The core state after the block, if the source has given it and the block is valid.
+        defect: What is wrong with the block, or None.
+        seen_s: When the block arrived, or None if it was made before the explorer followed the chain.
+        configuration: The one that certified the block; None for that of the genesis.
     """
 
     height: int
@@ -212,13 +219,27 @@ class IndexedBlock:
     configuration: Configuration | None = None
 
 
+class _CountedVote(NamedTuple):
+    """A vote's ``distance`` from the score on which the block has decided, and how long it took."""
+
+    distance: int
+    elapsed_ms: int
+
+
 class Index:
     """Rows of all blocks up to ``height``; one thread writes, many read.
 
-    The file is stored in ``directory``, or in a temporary one. ``version`` changes with every change of the rows, so
-    that a cached page can tell whether it is out of date. ``beginnings`` counts how often the index was cleared.
+    Args:
+        genesis: The chain's genesis. A stored index of another chain is rebuilt.
+        directory: Where the file is stored. By default, it is in a temporary directory.
 
-    **Raises** UsageError if the directory cannot be used.
+    Attributes:
+        height: The newest indexed block, or 0.
+        version: Changes with every change of the rows, so that a cached page can tell whether it is out of date.
+        generation: How often the index was cleared. Sums over its rows must then begin again.
+
+    Raises:
+        UsageError: If the directory cannot be used.
     """
 
     def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
@@ -226,24 +247,27 @@ class Index:
         self._has_scores = has_scores(genesis)
         self._file = IndexFile(directory, get_chain_id(genesis))
         self._path = self._file.path
-        is_kept = self._file.open_or_clear()
+        is_reused = self._file.open_or_clear()
+
         self._local = threading.local()
         self._connections: list[sqlite3.Connection] = []
         self._lock = threading.Lock()
         self._writer = self._connect()
         self._writer.execute("PRAGMA journal_mode=WAL")
+
         self.height = 0
         self.version = 0
-        self.beginnings = 0
-        if not is_kept:
+        self.generation = 0
+
+        if is_reused:
+            self.height = self._writer.execute("SELECT MAX(height) FROM blocks").fetchone()[0] or 0
+            # Delete the arrival times from the last run. Otherwise the time without an explorer would distort the rate.
+            with self._writer:
+                self._writer.execute("UPDATE blocks SET seen_s = NULL WHERE seen_s IS NOT NULL")
+        else:
             self._writer.executescript(f"BEGIN; {_SCHEMA}")
             with self._writer:
                 self._file.write_mark(self._writer)
-            return
-        self.height = self._writer.execute("SELECT MAX(height) FROM blocks").fetchone()[0] or 0
-        # Delete the arrival times from the last run. Otherwise the time without an explorer would distort the rate.
-        with self._writer:
-            self._writer.execute("UPDATE blocks SET seen_s = NULL WHERE seen_s IS NOT NULL")
 
     def add(self, entries: Sequence[IndexedBlock]) -> None:
         """Add the next blocks in one transaction."""
@@ -270,14 +294,15 @@ class Index:
             for table in _TABLES:
                 self._writer.execute(f"DELETE FROM {table}")
         self.height = 0
-        self.beginnings += 1
+        self.generation += 1
         self.version += 1
 
     def select(self, sql: str, *values: Any) -> list[Row]:
         """Return the rows of a query; safe to call from any thread."""
         connection = getattr(self._local, "connection", None)
         if connection is None:
-            connection = self._local.connection = self._connect()
+            connection = self._connect()
+            self._local.connection = connection
         rows: list[Row] = connection.execute(sql, values).fetchall()
         return rows
 
@@ -304,135 +329,140 @@ class Index:
 
     def _add_block(self, entry: IndexedBlock) -> None:
         block = entry.block
-        header = entry.block.header
-        elapsed = [vote.elapsed_ms for votes in block.body.votes for vote in votes.votes]
-        values = (
-            entry.height,
-            compute_header_digest(header),
-            header.parent,
-            header.model,
-            header.state,
-            header.closing.name.lower(),
-            header.loss,
-            header.metric,
-            len(block.accepted),
-            len(block.rejected),
-            len(block.body.decisions) - len(block.accepted) - len(block.rejected),
-            len(block.certificate),
-            len(block.body.evidence),
-            _fit(sum(update.size_bytes for update in block.body.headers)),
-            compute_lower_median(elapsed) if elapsed else None,
-            entry.seen_s,
-            entry.defect,
-            header.backstop.name.lower(),
-        )
-        self._insert("blocks", [values])
+        header = block.header
+        elapsed_ms = [vote.elapsed_ms for votes in block.body.votes for vote in votes.votes]
+
+        row = {
+            "height": entry.height,
+            "digest": compute_header_digest(header),
+            "parent": header.parent,
+            "model": header.model,
+            "state": header.state,
+            "closing": header.closing.name.lower(),
+            "loss": header.loss,
+            "metric": header.metric,
+            "accepted": len(block.accepted),
+            "rejected": len(block.rejected),
+            "unused": len(block.body.decisions) - len(block.accepted) - len(block.rejected),
+            "seals": len(block.certificate),
+            "evidence": len(block.body.evidence),
+            "size_bytes": _fit(sum(update.size_bytes for update in block.body.headers)),
+            "vote_ms": compute_lower_median(elapsed_ms) if elapsed_ms else None,
+            "seen_s": entry.seen_s,
+            "defect": entry.defect,
+            "backstop": header.backstop.name.lower(),
+        }
+        self._insert("blocks", [row])
 
     def _add_updates(self, entry: IndexedBlock) -> None:
-        height = entry.height
         body = entry.block.body
-        sizes = [(_fit(header.size_bytes), _fit(header.num_examples)) for header in body.headers]
-        if len(sizes) != len(body.decisions):
-            sizes = [(0, 0)] * len(body.decisions)
-        self._insert(
-            "updates",
-            [
-                (
-                    height,
-                    index,
-                    item.update,
-                    item.trainer,
-                    _fit(item.base_height),
-                    item.k,
-                    describe_outcome(item),
-                    self._keep_score(item.score),
-                    item.staleness,
-                    item.share,
-                    *size,
-                    explain_outcome(item),
-                )
-                for index, (item, size) in enumerate(zip(body.decisions, sizes, strict=True))
-            ],
-        )
+        has_headers = len(body.headers) == len(body.decisions)
+
+        rows: list[dict[str, Any]] = [
+            {
+                "height": entry.height,
+                "place": place,
+                "id": decision.update,
+                "trainer": decision.trainer,
+                "base": _fit(decision.base_height),
+                "k": decision.k,
+                "outcome": describe_outcome(decision),
+                "score": self._score_or_none(decision.score),
+                "staleness": decision.staleness,
+                "weight": decision.share,
+                "size_bytes": _fit(body.headers[place].size_bytes) if has_headers else 0,
+                "examples": _fit(body.headers[place].num_examples) if has_headers else 0,
+                "explanation": explain_outcome(decision),
+            }
+            for place, decision in enumerate(body.decisions)
+        ]
+
+        self._insert("updates", rows)
         self._writer.executemany(
-            "INSERT INTO outcomes VALUES (?, ?, 1, ?) ON CONFLICT DO UPDATE SET"
+            "INSERT INTO outcomes VALUES (:trainer, :outcome, 1, :score) ON CONFLICT DO UPDATE SET"
             " number = number + 1, score = score + excluded.score",
-            [(item.trainer, describe_outcome(item), self._keep_score(item.score)) for item in body.decisions],
+            rows,
         )
 
-    def _keep_score(self, value: int) -> int | None:
+    def _score_or_none(self, value: int) -> int | None:
         """Return a score or a distance of scores, or None if the chain has no scores. Sums of None stay None."""
         return value if self._has_scores else None
 
     def _add_trust(self, entry: IndexedBlock) -> None:
-        core = entry.core
-        if core is None:
+        if entry.core is None:
             return
-        shares = compute_trust_shares(
-            (entry.block.header.next_configuration or entry.configuration or self._first).params.trust, core.trust
-        )
-        self._insert(
-            "trust",
-            [
-                (trainer, entry.height, share, core.trust.entries[trainer].probation)
-                for trainer, share in shares.items()
-            ],
-        )
+
+        trust = entry.core.trust
+        configuration = entry.block.header.next_configuration or entry.configuration or self._first
+        rows = [
+            {"trainer": trainer, "height": entry.height, "share": share, "probation": trust.entries[trainer].probation}
+            for trainer, share in compute_trust_shares(configuration.params.trust, trust).items()
+        ]
+        self._insert("trust", rows)
 
     def _add_work(self, entry: IndexedBlock) -> None:
         block = entry.block
         sealed = {seal.validator for seal in block.certificate}
-        votes: dict[bytes, list[tuple[int, int]]] = {key: [] for key in block.header.validators}
+
+        votes: dict[bytes, list[_CountedVote]] = {validator: [] for validator in block.header.validators}
         for decision, counted in zip(block.body.decisions, block.body.votes, strict=False):
             for vote in counted.votes:
-                votes.setdefault(vote.validator, []).append((abs(vote.score - decision.score), vote.elapsed_ms))
-        rows = [
-            (
-                key,
-                entry.height,
-                len(trainer_votes),
-                self._keep_score(sum(gap for gap, _ in trainer_votes) // len(trainer_votes)) if trainer_votes else None,
-                compute_lower_median([elapsed for _, elapsed in trainer_votes]) if trainer_votes else None,
-                key in sealed,
-            )
-            for key, trainer_votes in votes.items()
+                distance = abs(vote.score - decision.score)
+                votes.setdefault(vote.validator, []).append(_CountedVote(distance, vote.elapsed_ms))
+
+        rows: list[dict[str, Any]] = [
+            {
+                "validator": validator,
+                "height": entry.height,
+                "votes": len(own),
+                "distance": self._score_or_none(sum(vote.distance for vote in own) // len(own)) if own else None,
+                "elapsed_ms": compute_lower_median([vote.elapsed_ms for vote in own]) if own else None,
+                "sealed": validator in sealed,
+            }
+            for validator, own in votes.items()
         ]
         self._insert("work", rows)
+
         self._writer.executemany(
-            "INSERT INTO works VALUES (?, 1, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET blocks = blocks + 1,"
+            "INSERT INTO works VALUES (:validator, 1, :votes, :sealed, :votes > 0, :distance, IFNULL(:elapsed_ms, 0))"
+            " ON CONFLICT DO UPDATE SET blocks = blocks + 1,"
             " votes = votes + excluded.votes, sealed = sealed + excluded.sealed, voted = voted + excluded.voted,"
             " distance = distance + excluded.distance, elapsed_ms = elapsed_ms + excluded.elapsed_ms",
-            [
-                (key, number, seal, elapsed is not None, self._keep_score(distance or 0), elapsed or 0)
-                for key, _, number, distance, elapsed, seal in rows
-            ],
+            [{**row, "distance": self._score_or_none(row["distance"] or 0)} for row in rows],
         )
 
     def _add_findings(self, entry: IndexedBlock) -> None:
-        body = entry.block.body
+        """Add what notices, the table of sites and contributions need to know about a valid block."""
+        block = entry.block
+        body = block.body
         if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
             return
+
         params = (entry.configuration or self._first).params
-        figures = json.dumps(vars(read_block_measurements(entry.block)))
-        self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(params, entry.block)), figures)])
+        symptoms = encode_symptoms(read_symptoms(params, block))
+        measurements = json.dumps(vars(read_block_measurements(block)))
+        self._insert("signs", [{"height": entry.height, "found": symptoms, "figures": measurements}])
+
         if params.scoring.mode == "joint":
             rows = [
-                (
-                    entry.height,
-                    index,
-                    trainer,
-                    item.values.tobytes(),
-                    item.used,
-                    item.configured_at,
-                )
-                for index, (trainer, item) in enumerate(estimate_block(entry.block))
+                {
+                    "height": entry.height,
+                    "place": place,
+                    "trainer": trainer,
+                    "estimates": account.values.tobytes(),
+                    "used": account.used,
+                    "configured_at": account.configured_at,
+                }
+                for place, (trainer, account) in enumerate(estimate_block(block))
             ]
             self._insert("accounts", rows)
 
-    def _insert(self, table: str, rows: list[tuple[Any, ...]]) -> None:
+    def _insert(self, table: str, rows: Sequence[dict[str, Any]]) -> None:
+        """Insert rows that all have the same keys, which are the names of columns."""
         if rows:
-            places = ",".join("?" * len(rows[0]))
-            self._writer.executemany(f"INSERT INTO {table} VALUES ({places})", rows)
+            columns = ", ".join(rows[0])
+            placeholders = ", ".join(f":{name}" for name in rows[0])
+            self._writer.executemany(f"INSERT INTO {table} ({columns}) VALUES ({placeholders})", rows)
 
 
 def _fit(value: int) -> int:

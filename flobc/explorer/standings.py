@@ -50,10 +50,18 @@ def describe_member(
 ) -> MemberStanding:
     """Return the standing of a study's site, for readers who know nothing about the chain's rules.
 
-    It has ``missed`` a number of rounds, out of a total. ``departure`` says that it withdrew or failed, and why.
+    Args:
+        member: The site, with its trainer's key.
+        core: The newest core state, which shows whether the trainer was removed.
+        absence: Why the trainer is absent, or None if it takes part.
+        outcomes: The outcomes of its newest updates.
+        has_small_share: Whether its updates keep getting far less weight than its examples would.
+        missed: The number of rounds that it has missed, and the number of all rounds.
+        departure: A clause which says that the site withdrew or failed, and why.
     """
     count, rounds = missed
     gaps = f" It missed {count} of {show_count(rounds, 'round')}." if count else ""
+
     if departure:
         return MemberStanding("bad", "Left the study", f"It {departure.removesuffix('.')}.{gaps}")
     if core is not None and member.trainer not in core.trainers:
@@ -67,16 +75,23 @@ def describe_member(
         return MemberStanding("bad", "Absent", f"{since}. {_ABSENCES[absence.cause]}{gaps}")
     if not outcomes:
         return MemberStanding("soft", "No update yet", "No round has had an update from it.")
+
     used = outcomes.count("accepted")
-    tone, words = _rate(used, len(outcomes), has_small_share)
-    reason = f"{used} of its last {show_count(len(outcomes), 'update')} went into the model"
-    if 2 * count > rounds:
-        tone, words = "bad", "mostly absent"
     weight = ", with a small weight" if has_small_share else ""
-    return MemberStanding(tone, words.capitalize(), f"{reason}{weight}.{gaps}")
+    reason = f"{used} of its last {show_count(len(outcomes), 'update')} went into the model{weight}.{gaps}"
+    if 2 * count > rounds:
+        return MemberStanding("bad", "Mostly absent", reason)
+
+    tone, words = _rate(used, len(outcomes), has_small_share)
+    return MemberStanding(tone, words.capitalize(), reason)
 
 
 def _rate(used: int, updates: int, has_small_share: bool) -> tuple[str, str]:
-    if 2 * used >= updates:
-        return ("bad", "contributing little") if has_small_share else ("good", "contributing")
-    return "bad", "rarely contributing" if used else "not contributing"
+    """Return the tone and the words of a standing."""
+    if not used:
+        return "bad", "not contributing"
+    if 2 * used < updates:
+        return "bad", "rarely contributing"
+    if has_small_share:
+        return "bad", "contributing little"
+    return "good", "contributing"

@@ -56,7 +56,7 @@ REST_S = 5.0
 
 @dataclass(frozen=True)
 class VerificationProgress:
-    """Progress of a verification. ``head``: the newest valid header. ``message``: why the verification failed."""
+    """Progress of a verification. ``head`` is the newest valid header, and ``message`` says why it failed."""
 
     state: Literal["none", "running", "holds", "broken", "unreachable"] = "none"
     done: int = 0
@@ -85,8 +85,8 @@ class Verification:
     def start(self) -> None:
         """Start a verification, unless one is in progress or has just ended."""
         with self._lock:
-            rests = self.progress.is_over and time.monotonic() - self._ended_s < REST_S
-            if self.progress.state == "running" or rests:
+            has_just_ended = self.progress.is_over and time.monotonic() - self._ended_s < REST_S
+            if self.progress.state == "running" or has_just_ended:
                 return
             self.progress = VerificationProgress("running")
         threading.Thread(target=self._run, name="flobc-verify", daemon=True).start()
@@ -106,20 +106,23 @@ class Verification:
             end = replace(self.progress, state="broken", message=str(error))
         except FlobcError as error:
             end = replace(self.progress, state="unreachable", message=str(error))
+
         self._ended_s = time.monotonic()
         self._meter.add("flobc_web_verifications_total", result=end.state)
         self.progress = replace(end, seconds=time.monotonic() - start_s, head=client.head_digest.hex())
 
     def _accept_all(self, client: LightClient, start_s: float) -> None:
-        """Verify all blocks. **Raises** VerificationError, TransientError, DataError."""
+        """Verify all headers in batches, and report the progress after each."""
         while not self._stopping.is_set():
             page = self._reader.read_headers(client.head.height + 1, PAGE)
             if not page:
                 if client.head.height < self.progress.total:
                     raise VerificationError(client.head.height + 1, "CHAIN-8", "the source no longer has this block")
                 return
+
             for block in page:
                 client.accept(block.header, block.certificate)
+
             height = client.head.height
             self.progress = replace(
                 self.progress,
@@ -155,12 +158,16 @@ class Headline(NamedTuple):
 class Explorer:
     """The state that all viewers share.
 
-    - ``is_trusted``: whether the genesis comes from the operator and not from the ledgers.
-    - ``directory``: where the index is stored. By default, it is in a temporary directory.
-    - ``annotations``: what trainers do on purpose, the height at which training ends, and the chain's study. The
-      explorer takes all names from the chain itself.
+    Args:
+        reader: The chain's source. ``close`` closes it.
+        is_trusted: Whether the genesis comes from the operator and not from the ledgers.
+        directory: Where the index is stored. By default, it is in a temporary directory.
+        meter: Gets the explorer's metrics.
+        annotations: What trainers do on purpose, the height at which training ends, and the chain's study. The
+            explorer takes all names from the chain itself.
 
-    **Raises** UsageError if the directory cannot be used.
+    Raises:
+        UsageError: If the directory cannot be used.
     """
 
     def __init__(
@@ -174,19 +181,22 @@ class Explorer:
         self.reader = reader
         self.meter = meter
         self._annotations = annotations
+        self._client = reader.light_client
+
         genesis = reader.genesis
         name = genesis.metric_name
         title = name[0].upper() + name[1:]
         self.curves = {"metric": (title, name), "loss": ("Loss", "mean loss")}
         """The curves of training, with title and unit."""
+
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
         self._sites = IndexedSites(self.index, annotations.sites, name)
         self.follower = Indexer(reader, self.index, self._on_change)
-        self._client = reader.light_client
         self.verification = Verification(reader, meter)
         self.hub = EventBroadcaster(self.render_event, lambda viewers: meter.set("flobc_web_viewers", viewers))
         meter.set("flobc_web_viewers", 0)
+
         self._templates = build_environment()
         self._templates.tests["numbered"] = is_numbered
         self._templates.globals |= {
@@ -202,8 +212,10 @@ class Explorer:
             "source_name": reader.name,
             "version": __version__,
         }
+
         self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
-        self._kept_overview: tuple[object, Markup] | None = None
+        self._live_html = Markup()
+        self._live_inputs: object = None
         self._delivered = ""
 
     @property
@@ -237,13 +249,12 @@ class Explorer:
 
     def render_live(self) -> Markup:
         """Return the part of the overview that changes with the chain. It is rendered only once per change."""
-        state = (self.index.version, self.follower.condition)
-        kept = self._kept_overview
-        if kept is None or kept[0] != state:
+        inputs = (self.index.version, self.follower.condition)
+        if inputs != self._live_inputs:
             template = "live.html" if self.annotations.study is None else "study.html"
-            kept = (state, Markup(self.render(template, **self._describe_overview())))
-            self._kept_overview = kept
-        return kept[1]
+            self._live_html = Markup(self.render(template, **self._describe_overview()))
+            self._live_inputs = inputs
+        return self._live_html
 
     def render_event(self) -> object:
         """Return the data of an event that announces a new state."""
@@ -251,14 +262,19 @@ class Explorer:
         return {"height": condition.height, "condition": condition.word, "html": self.render_live()}
 
     def read_block(self, height: int) -> Block | None:
-        """Return a block with its body, or None. **Raises** TransientError, DataError."""
+        """Return a block with its body, or None. It may come from a cache of the last few seconds.
+
+        Raises:
+            TransientError: If the source cannot be reached.
+            DataError: If the source's data is damaged.
+        """
         try:
             return self._get_block(height, time.monotonic() // KEPT_S)
         except LookupError:
             return None
 
     def _fetch_block(self, height: int, _period: float) -> Block:
-        """Return a block from the source. **Raises** LookupError if it is missing, so that this is not cached."""
+        """Return a block from the source. A missing one raises LookupError, because errors are not cached."""
         block = self.reader.read_block(height)
         if block is None:
             raise LookupError(height)
@@ -267,17 +283,20 @@ class Explorer:
     def find_defect(self, block: Block, height: int) -> str | None:
         """Return what is wrong with ``block``, or None. This includes defects found when the block was indexed."""
         before = self.queries.read_block(height - 1) if height > 1 else None
-        # without its parent, the certificate alone proves a block
-        parent = self._client.head_digest if height == 1 else block.header.parent
         if before is not None:
             parent = before["digest"]
+        elif height == 1:
+            parent = self._client.head_digest
+        else:  # without its parent, the certificate alone proves a block
+            parent = block.header.parent
+
         defect = find_defect(self._client, block, parent, height)
         if defect is None:
-            seen = self.queries.read_block(height)
-            defect = None if seen is None else seen["defect"]
+            indexed = self.queries.read_block(height)
+            defect = None if indexed is None else indexed["defect"]
         return defect
 
-    def read_learning(self) -> dict[str, list[Point]]:
+    def read_learning_curves(self) -> dict[str, list[Point]]:
         """Return the points of each curve in ``curves``.
 
         The loss and metric in a block belong to the model of the previous block.
@@ -288,13 +307,13 @@ class Explorer:
             for name in self.curves
         }
 
-    def draw_learning(self, height: int = HEIGHT) -> list[Markup]:
+    def draw_learning_curves(self, height: int = HEIGHT) -> list[Markup]:
         """Return the charts of the chain's metric, of the task's other metrics and of the loss, in this order."""
-        curves = self.read_learning()
-        tests = {
-            name: Series("test set", points[:: -max(1, len(points) // MAX_DRAWN)][::-1])
-            for name, points in list_curves(self.reader.read_tests()).items()
-        }
+        curves = self.read_learning_curves()
+        tests = {}
+        for name, points in list_curves(self.reader.read_tests()).items():
+            step = max(1, len(points) // MAX_DRAWN)
+            tests[name] = Series("test set", points[::-step][::-1])  # thinned from the end, to keep the newest point
 
         def draw(curve: str, name: str) -> Markup:
             series = [Series("validators' median", curves[curve]), tests.pop(name, Series("test set", ()))]
@@ -302,16 +321,18 @@ class Explorer:
 
         metric = [draw("metric", self.reader.genesis.metric_name)] if curves["metric"] else []
         loss = draw("loss", "loss")
+        # ``draw`` has removed the test curves that it shows.
         others = [
-            draw_chart(f"{name} on the test set", name, [one], height=height)
-            for name, one in tests.items()
-            if one.points
+            draw_chart(f"{name} on the test set", name, [series], height=height)
+            for name, series in tests.items()
+            if series.points
         ]
         return [*metric, *others, loss]
 
     def _read_notices(self) -> list[Notice]:
         notices = read_notices(self.index, self._sites.read_table(self.configuration.params))
-        if (core := self.follower.core) is not None:
+        core = self.follower.core
+        if core is not None:
             notices += compute_attendance(self.configuration.params, core).list_notices()
         return notices
 
@@ -350,10 +371,10 @@ class Explorer:
         """Return the text for a converged model in parts, of which every second one is a command; else nothing."""
         if not read_convergence(self.index):
             return []
+
         # Viewers must not learn the paths of this machine.
-        commands = (
-            ANY_CHAIN if self.annotations.run is None else replace(find_commands(self.annotations.run), location="DIR")
-        )
+        run = self.annotations.run
+        commands = ANY_CHAIN if run is None else replace(find_commands(run), location="DIR")
         return describe_convergence(self.index.height, commands, self.annotations).split("`")
 
     def _describe_overview(self) -> dict[str, Any]:
@@ -370,7 +391,7 @@ class Explorer:
             "headline": self._find_headline(health["blocks"]),
             "losses": find_losses(self.index, self.index.height),
             "delivered": self._describe_delivered(),
-            "learning_charts": self.draw_learning(TALL_HEIGHT),
+            "learning_charts": self.draw_learning_curves(TALL_HEIGHT),
             **self._describe_shares(trainers, health["noticed"]),
         }
 
@@ -386,8 +407,11 @@ class Explorer:
         ordered = self.annotations.sort_by_name(trainers)
         first = [key for key in ordered if key in noticed][: SHARE_ROWS // 2]
         shown = list(dict.fromkeys([*first, *ordered]))[:SHARE_ROWS]
+
         top = self.index.height
-        heights = range(top, 0, -max(1, math.ceil(top / SHARE_COLUMNS)))[::-1]
+        step = max(1, math.ceil(top / SHARE_COLUMNS))
+        heights = range(top, 0, -step)[::-1]
+
         shares = self.queries.read_shares([key for key in ordered if key in shown], heights)
         largest = max((share for row in shares.values() for share in row.values()), default=0)
         return {"shares": shares, "heights": heights, "largest_share": largest}
@@ -396,40 +420,38 @@ class Explorer:
         study = self.annotations.study
         if study is None:
             return []
+
         core = self.follower.core
         attendance = () if core is None else compute_attendance(self.configuration.params, core).absences
         absences = {item.trainer: item for item in attendance}
         small = self.find_small_shares()
-        outcomes = self.queries.list_recent_outcomes
-        return [
-            (
-                item,
-                describe_member(
-                    item,
-                    core,
-                    absences.get(item.trainer),
-                    outcomes(item.trainer),
-                    has_small_share=item.trainer in small,
-                    missed=self.queries.count_missed(item.trainer),
-                    departure=study.departures.get(item.name, ""),
-                ),
+
+        standings = []
+        for member in study.members:
+            standing = describe_member(
+                member,
+                core,
+                absence=absences.get(member.trainer),
+                outcomes=self.queries.list_recent_outcomes(member.trainer),
+                has_small_share=member.trainer in small,
+                missed=self.queries.count_missed(member.trainer),
+                departure=study.departures.get(member.name, ""),
             )
-            for item in study.members
-        ]
+            standings.append((member, standing))
+        return standings
 
     def _find_headline(self, blocks: Sequence[Row]) -> Headline | None:
         """Return the metric of the newest measured model. Validators measure a model only in the round after it."""
         tests = list_curves(self.reader.read_tests())
-        title, stated = self.curves["metric"]
-        name = next((name for name, points in tests.items() if points and name != "loss"), stated)
-        title = title if name == stated else name
-        metrics = [Headline(title, value, height, "test set") for height, value in tests.get(name, ())]
-        metrics += [
-            Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, "validators' data")
-            for row in blocks
-            if name == stated and row["metric"] is not None
-        ]
-        return max(metrics, key=lambda headline: headline.height, default=None)
+        chain_title, chain_metric = self.curves["metric"]
+        name = next((name for name, points in tests.items() if points and name != "loss"), chain_metric)
+        title = chain_title if name == chain_metric else name
+
+        candidates = [Headline(title, value, height, "test set") for height, value in tests.get(name, ())]
+        for row in blocks:
+            if name == chain_metric and row["metric"] is not None:
+                candidates.append(Headline(title, row["metric"] / SCORE_ONE, row["height"] - 1, "validators' data"))
+        return max(candidates, key=lambda headline: headline.height, default=None)
 
     def _on_change(self, condition: FollowerStatus) -> None:
         self.hub.notify()

@@ -41,33 +41,44 @@ class Series:
 
 
 def draw_chart(
-    title: str, unit: str, series: Sequence[Series], from_zero: bool = False, height: int = HEIGHT
+    title: str, unit: str, series: Sequence[Series], *, from_zero: bool = False, height: int = HEIGHT
 ) -> Markup:
-    """Return a chart over heights as SVG, or a sentence if there are no points."""
-    drawn = [one for one in series if one.points]
+    """Return a chart over heights as SVG, or a sentence if there are no points.
+
+    Args:
+        title: The chart's caption.
+        unit: What its values are measured in.
+        series: Its lines. Those without points are left out.
+        from_zero: Whether the axis of values includes 0.
+        height: The chart's own height, in the units of ``WIDTH``.
+    """
+    drawn = [line for line in series if line.points]
     if not drawn:
         return Markup('<p class="empty">There is nothing to draw yet.</p>')
-    xs = [x for one in drawn for x, _ in one.points]
-    ys = [y for one in drawn for _, y in one.points]
+
+    xs = [x for line in drawn for x, _ in line.points]
+    first, last = _widen(min(xs), max(xs))
+    x_ticks = [x for x in list_ticks(first, last) if first <= x <= last and x == int(x)]
+
+    ys = [y for line in drawn for _, y in line.points]
     if from_zero:
         ys.append(0.0)
-    first, last = _widen(min(xs), max(xs))
     y_ticks = list_ticks(*_widen(min(ys), max(ys)))
     low = y_ticks[0]
     high = y_ticks[-1]
-    return Markup(
-        _CHART.render(
-            title=title,
-            unit=unit,
-            HEIGHT=height,
-            series=drawn,
-            words=describe_chart(title, unit, drawn),
-            x_ticks=[x for x in list_ticks(first, last) if first <= x <= last and x == int(x)],
-            y_ticks=y_ticks,
-            across=lambda x: round(LEFT + (x - first) / (last - first) * (WIDTH - RIGHT - LEFT), 1),
-            up=lambda y: round(height - BOTTOM - (y - low) / (high - low) * (height - BOTTOM - TOP), 1),
-        )
+
+    svg = _CHART.render(
+        title=title,
+        unit=unit,
+        HEIGHT=height,
+        series=drawn,
+        words=describe_chart(title, unit, drawn),
+        x_ticks=x_ticks,
+        y_ticks=y_ticks,
+        across=lambda x: round(LEFT + (x - first) / (last - first) * (WIDTH - RIGHT - LEFT), 1),
+        up=lambda y: round(height - BOTTOM - (y - low) / (high - low) * (height - BOTTOM - TOP), 1),
     )
+    return Markup(svg)
 
 
 @dataclass(frozen=True)
@@ -83,34 +94,38 @@ def draw_bars(title: str, unit: str, bars: Sequence[Bar]) -> Markup:
     """Return horizontal bars with error lines as SVG, or a sentence if there are none."""
     if not bars:
         return Markup('<p class="empty">There is nothing to draw yet.</p>')
+
     ends = [0.0, *(bar.value + side * bar.error for bar in bars for side in (-1, 1))]
     ticks = list_ticks(*_widen(min(ends), max(ends)))
     width = WIDTH - 2 * RIGHT - _NAMES_WIDTH
-    return Markup(
-        _BARS.render(
-            title=title,
-            unit=unit,
-            bars=bars,
-            ticks=ticks,
-            words=f"{title} in {unit}: {'; '.join(f'{bar.name} {bar.value:.4g}' for bar in bars)}.",
-            left=_NAMES_WIDTH,
-            row=_BAR_HEIGHT,
-            bottom=TOP + _BAR_HEIGHT * len(bars),
-            across=lambda x: round(_NAMES_WIDTH + (x - ticks[0]) / (ticks[-1] - ticks[0]) * width, 1),
-        )
+    values = "; ".join(f"{bar.name} {bar.value:.4g}" for bar in bars)
+
+    svg = _BARS.render(
+        title=title,
+        unit=unit,
+        bars=bars,
+        ticks=ticks,
+        words=f"{title} in {unit}: {values}.",
+        left=_NAMES_WIDTH,
+        row=_BAR_HEIGHT,
+        bottom=TOP + _BAR_HEIGHT * len(bars),
+        across=lambda x: round(_NAMES_WIDTH + (x - ticks[0]) / (ticks[-1] - ticks[0]) * width, 1),
     )
+    return Markup(svg)
 
 
 def describe_chart(title: str, unit: str, series: Sequence[Series]) -> str:
     """Return a description of a chart in words: the first and last value of each line, and its range."""
-    told = []
-    for one in series:
-        values = [y for _, y in one.points]
-        told.append(
-            f"{one.name} goes from {values[0]:.4g} at height {one.points[0][0]:g} to {values[-1]:.4g} at height "
-            f"{one.points[-1][0]:g}, between {min(values):.4g} and {max(values):.4g}"
+    clauses = []
+    for line in series:
+        first_height, first = line.points[0]
+        last_height, last = line.points[-1]
+        values = [value for _, value in line.points]
+        clauses.append(
+            f"{line.name} goes from {first:.4g} at height {first_height:g} to {last:.4g} at height "
+            f"{last_height:g}, between {min(values):.4g} and {max(values):.4g}"
         )
-    return f"{title} in {unit}: {'; '.join(told)}."
+    return f"{title} in {unit}: {'; '.join(clauses)}."
 
 
 def _widen(low: float, high: float) -> tuple[float, float]:
@@ -137,6 +152,7 @@ def build_environment() -> Environment:
         lstrip_blocks=True,
         auto_reload=False,
     )
+
     environment.filters |= {
         "short": lambda data: data.hex()[:SHORT_DIGITS],
         "hex": lambda data: data.hex(),

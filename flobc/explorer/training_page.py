@@ -61,12 +61,13 @@ class TrainingPages:
         updates = [Series(name, [(row["height"], row[name]) for row in rows]) for name in ("accepted", "rejected")]
         median_s = [(row["height"], row["vote_ms"] / 1000) for row in rows if row["vote_ms"] is not None]
         charts = {
-            "learning_charts": self._explorer.draw_learning(),
+            "learning_charts": self._explorer.draw_learning_curves(),
             "updates_chart": draw_chart("Updates in a block", "updates", updates, from_zero=True),
             "vote_chart": draw_chart(
                 "Time from a round's opening to its votes", "seconds", [Series("median", median_s)]
             ),
         }
+
         step = self._explorer.queries.step
         sites = self._explorer.describe_sites(load_site_tests(self._explorer.annotations.run))
         return HTMLResponse(self._explorer.render("training.html", step=step, sites=sites, **charts))
@@ -80,11 +81,13 @@ class TrainingPages:
             raise HTTPException(403, "Only a page of this explorer may compare chains.")
         if self._comparisons.locked():
             raise HTTPException(503, "Too many comparisons are in progress; try again in a few seconds.")
+
         async with self._comparisons:
             metric_name = self._explorer.reader.genesis.metric_name
             other = await run_in_threadpool(read_curves, await _receive_file(request), metric_name)
+
         charts = []
-        for name, points in self._explorer.read_learning().items():
+        for name, points in self._explorer.read_learning_curves().items():
             title, unit = self._explorer.curves[name]
             both = [Series("this chain", points), Series("the other chain", other[name])]
             charts.append(draw_chart(f"{title}, this chain and the other", unit, both))
@@ -106,18 +109,17 @@ class TrainingPages:
         kind = request.path_params["kind"]
         if kind not in MODEL_FILES:
             raise HTTPException(404, f"A model is available as {', '.join(MODEL_FILES)}, not as {kind[:20]}.")
+
         height = read_height(self._explorer, request.path_params["height"])
         data = await run_in_threadpool(self._read_model, height, kind)
         headers = {"content-disposition": f'attachment; filename="model-{height}.{kind}"'}
         return Response(data, headers=headers, media_type=MODEL_FILES[kind])
 
     def _read_model(self, height: int, kind: str) -> bytes:
-        """Return a model as a file of this kind. Only one model is read at a time, because models are large.
-
-        **Raises** HTTPException, VerificationError, TransientError.
-        """
+        """Return a model as a file of this kind. Only one model is read at a time, because models are large."""
         if not self._one_model.acquire(blocking=False):
             raise HTTPException(503, "Another download of a model is in progress; try again in a few seconds.")
+
         try:
             with (
                 closing(self._explorer.reader.reopen()) as reader,
@@ -125,7 +127,7 @@ class TrainingPages:
             ):
                 out = Path(folder) / f"model-{height}.safetensors"
                 try:
-                    # do not rebuild a missing model, because that could replay the whole chain
+                    # Do not rebuild a missing model, because that could replay the whole chain.
                     export_model(reader, out, height, rebuild=False)
                 except DataError as error:
                     raise HTTPException(404, str(error)) from error
@@ -141,7 +143,7 @@ def describe_block_row(row: Row) -> tuple[object, ...]:
     """
     return (
         row["height"], row["digest"].hex(), row["parent"].hex(), row["model"].hex(), row["closing"],
-        _to_one(row["loss"]), _to_one(row["metric"]), row["accepted"], row["rejected"], row["unused"],
+        _unscale(row["loss"]), _unscale(row["metric"]), row["accepted"], row["rejected"], row["unused"],
         row["seals"], row["size_bytes"], row["vote_ms"], row["defect"],
     )  # fmt: skip
 
@@ -150,17 +152,22 @@ def describe_update_row(row: Row) -> tuple[object, ...]:
     """Return an update's values, in the order of ``UPDATE_COLUMNS``."""
     return (
         row["height"], row["id"].hex(), row["trainer"].hex(), row["base"], row["k"], row["outcome"],
-        _to_one(row["score"]), row["staleness"], row["weight"] / WEIGHT_ONE, row["size_bytes"], row["examples"],
+        _unscale(row["score"]), row["staleness"], row["weight"] / WEIGHT_ONE, row["size_bytes"], row["examples"],
     )  # fmt: skip
 
 
 def read_curves(data: bytes, metric_name: str) -> dict[str, list[Point]]:
-    """Return the curves in a file that ``blocks.csv`` produced. **Raises** HTTPException."""
+    """Return the curves in a file that ``blocks.csv`` produced.
+
+    Raises:
+        HTTPException: With status 422, if it is another kind of file or exceeds the limits.
+    """
     try:
         rows = _read_rows(data.decode())
         header = next(rows)
         height = header.index("height")
         places = {"metric": header.index(metric_name), "loss": header.index("loss")}
+
         points: dict[str, list[Point]] = {name: [] for name in places}
         for row in rows:
             for name, index in places.items():
@@ -176,7 +183,7 @@ def read_curves(data: bytes, metric_name: str) -> dict[str, list[Point]]:
 
 
 def _read_rows(text: str) -> Iterator[list[str]]:
-    """Yield a file's rows. **Raises** csv.Error, and ValueError for a row or file above the limits."""
+    """Yield a file's rows. Raise ValueError for a row or file above the limits."""
     commas = 0
 
     def read_lines() -> Iterator[str]:
@@ -195,14 +202,14 @@ def _read_rows(text: str) -> Iterator[list[str]]:
 
 
 def _thin_out(points: list[Point]) -> list[Point]:
-    """Return about 400 points of a curve. **Raises** ValueError if a point cannot be drawn."""
+    """Return about 400 points of a curve. Raise ValueError if a point cannot be drawn."""
     if not all(0 <= x < 1e15 and abs(value) < 1e12 for x, value in points):
         raise ValueError("a point is out of range")
     return points[:: max(1, len(points) // 400)]
 
 
 async def _receive_file(request: Request) -> bytes:
-    """Return a request's body. **Raises** HTTPException if it is too large or too slow."""
+    """Return a request's body, or answer with an error if it is too large or too slow."""
     parts = []
     size = 0
     try:
@@ -218,7 +225,7 @@ async def _receive_file(request: Request) -> bytes:
     return b"".join(parts)
 
 
-def _to_one(value: int | None) -> float | None:
+def _unscale(value: int | None) -> float | None:
     return None if value is None else value / SCORE_ONE
 
 

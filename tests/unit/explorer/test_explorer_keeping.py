@@ -193,7 +193,7 @@ def test_what_the_ledger_deleted_leaves_the_index(
             viewer.get(page)
         viewer.get(f"/blocks/{first - 1}", 404)
     with looking(simulation, tmp_path) as viewer:
-        assert viewer.explorer.index.beginnings == 0, "it went on with the index"
+        assert viewer.explorer.index.generation == 0, "it went on with the index"
 
 
 def test_an_index_whose_next_block_was_deleted_begins_again(simulation: ExploredChain, kept: Path) -> None:
