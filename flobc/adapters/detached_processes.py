@@ -25,10 +25,15 @@ _LAST_LINES_BYTES = 2000
 
 @dataclass(frozen=True)
 class DetachedProcess:
-    """A process in its own session, with its output in ``log`` and its id in ``pid_file``.
+    """A process in its own session.
 
-    The system may later give the same id to another process. So the file also holds the start time, which tells the two
-    processes apart.
+    The system may later give the same id to another process. So the file with the id also holds the start time, which
+    tells the two processes apart.
+
+    Attributes:
+        name: What messages call the process.
+        pid_file: The file with its id and its start time.
+        log: The file to which its output is appended.
     """
 
     name: str
@@ -45,7 +50,11 @@ class DetachedProcess:
         return int(number) if number.isdigit() and _read_start(int(number)) == started else None
 
     def start(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> int:
-        """Start the process and return its id. **Raises** UsageError if it is already running or cannot be started."""
+        """Start the process and return its id. ``environment`` is added to this process's variables.
+
+        Raises:
+            UsageError: If it is already running or cannot be started.
+        """
         with self._open_log() as log:
             try:
                 child = subprocess.Popen(
@@ -63,13 +72,16 @@ class DetachedProcess:
     def fork(self) -> int:
         """Start the process as a copy of this one. Like ``os.fork``, return its id here and 0 in the copy.
 
-        **Raises** UsageError if it is already running.
+        Raises:
+            UsageError: If it is already running.
         """
-        with self._open_log() as log, open(os.devnull, "rb") as nothing:
-            if pid := os.fork():
+        with self._open_log() as log, open(os.devnull, "rb") as no_input:
+            pid = os.fork()
+            if pid:
                 return self._record(pid)
+
             os.setsid()
-            for number, file in enumerate((nothing, log, log)):
+            for number, file in enumerate((no_input, log, log)):  # stdin, stdout and stderr
                 os.dup2(file.fileno(), number)
         return 0
 
@@ -86,20 +98,25 @@ class DetachedProcess:
     def wait_until(self, is_ready: Callable[[], bool], timeout_s: float, *, while_busy: bool = False) -> None:
         """Wait until the process is ready.
 
-        With ``while_busy``, wait for another ``timeout_s`` as long as the process or its children work, for example to
-        load a large model.
+        Args:
+            is_ready: Polled until it returns True.
+            timeout_s: How long to wait.
+            while_busy: Whether to wait for another ``timeout_s`` as long as the process or its children work, for
+                example to load a large model.
 
-        **Raises** FlobcError with the last lines of its log if the process ends or takes too long. If it takes too
-        long, it is also stopped.
+        Raises:
+            FlobcError: If the process ends, or takes too long and is stopped. The message has its log's last lines.
         """
         until_s = time.monotonic() + timeout_s
         cpu_s = self._measure_cpu_s() if while_busy else 0.0
+
         while not is_ready():
             if while_busy and time.monotonic() > until_s:
                 before_s = cpu_s
                 cpu_s = self._measure_cpu_s()
                 if cpu_s - before_s >= _BUSY_SHARE * timeout_s:
                     until_s = time.monotonic() + timeout_s
+
             if self.pid is None or time.monotonic() > until_s:
                 ended = "ended" if self.pid is None else f"was not ready after {timeout_s:.0f} s"
                 self.stop(5)
@@ -108,15 +125,15 @@ class DetachedProcess:
 
     def _measure_cpu_s(self) -> float:
         """Return the CPU seconds of the process and its running children so far, or 0 if it has ended."""
-        pid = self.pid
         import psutil  # noqa: PLC0415 - every reader of a chain loads this module
 
+        pid = self.pid
         total_s = 0.0
         if pid is not None:
             with contextlib.suppress(psutil.Error):
                 process = psutil.Process(pid)
-                for member in (process, *process.children(recursive=True)):
-                    times = member.cpu_times()
+                for each in (process, *process.children(recursive=True)):
+                    times = each.cpu_times()
                     total_s += times.user + times.system
         return total_s
 
@@ -142,16 +159,20 @@ class DetachedProcess:
     def read_last_lines(self) -> str:
         """Return the last lines of the process's output, as one line."""
         try:
-            return " | ".join(self.log.read_bytes()[-_LAST_LINES_BYTES:].decode(errors="replace").splitlines()[-6:])
+            tail = self.log.read_bytes()[-_LAST_LINES_BYTES:].decode(errors="replace")
         except OSError:
             return "(nothing)"
+        return " | ".join(tail.splitlines()[-6:])
 
     def _signal(self, number: signal.Signals, timeout_s: float) -> bool:
+        """Send a signal, and return whether the process ends within ``timeout_s``."""
         pid = self.pid
         if pid is None:
             return True
+
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
+
         until_s = time.monotonic() + timeout_s
         while time.monotonic() < until_s:
             with contextlib.suppress(ChildProcessError):
@@ -164,10 +185,12 @@ class DetachedProcess:
 
 @dataclass(frozen=True)
 class LocalServer(DetachedProcess):
-    """A server at ``address`` that FLoBC started on this machine.
+    """A server that FLoBC started on this machine.
 
-    If the server runs in Docker, ``container`` is the container's name. Killing only the process ``docker run`` would
-    leave the container running.
+    Attributes:
+        address: The ``host:port`` for its clients.
+        container: The name of its container, if it runs in Docker. Killing only the process ``docker run`` would leave
+            the container running.
     """
 
     address: str
@@ -196,9 +219,16 @@ def is_port_open(host: str, port: int) -> bool:
 
 
 def require_free_port(name: str, host: str, port: int, timeout_s: float) -> None:
-    """Check that no program listens on this port. **Raises** UsageError.
+    """Check that no program listens on a port.
 
-    A killed server holds its port a moment longer, so the check is repeated for up to ``timeout_s``.
+    Args:
+        name: What the message calls the server that needs the port.
+        host: The address on which that server will listen.
+        port: Its TCP port.
+        timeout_s: How long to repeat the check, because a killed server holds its port a moment longer.
+
+    Raises:
+        UsageError: If the port is still in use then.
     """
     until_s = time.monotonic() + timeout_s
     while is_port_open(host, port):
@@ -217,9 +247,13 @@ def _read_start(pid: int) -> str:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return _read_start_portably(pid)
+
+    state = fields[0]
+    threads = int(fields[17])
+    start_ticks = fields[19]
     # The first thread may end before the others. Until all have ended, the process holds its ports.
-    has_ended = fields[0] == "Z" and int(fields[17]) <= 1
-    return "" if has_ended else fields[19]
+    has_ended = state == "Z" and threads <= 1
+    return "" if has_ended else start_ticks
 
 
 def _read_start_portably(pid: int) -> str:

@@ -112,9 +112,14 @@ _TRACKERS: Mapping[str, tuple[str, Callable[[Any, Path | None], Tracker]]] = {
 
 
 def open_tracker(name: str, directory: Path | None) -> Tracker:
-    """Return the tracker ``name``; ``directory`` is the run's directory. **Raises** UsageError if it is missing."""
+    """Return the tracker ``name``. ``directory`` is the run's directory, if it has one.
+
+    Raises:
+        UsageError: If the tracker's package is not installed.
+    """
     module, kind = _TRACKERS[name]
+    own_directory = None if directory is None else directory / name
     try:
-        return kind(importlib.import_module(module), directory and directory / name)
+        return kind(importlib.import_module(module), own_directory)
     except ImportError as error:
         raise UsageError(f"Tracking with {name} needs the package {name}: pip install {name}") from error

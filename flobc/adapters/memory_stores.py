@@ -147,7 +147,11 @@ class MemorySeals:
         self._lock = threading.Lock()
 
     def save(self, seal: Seal) -> None:
-        """Store the seal. **Raises** LocalProtocolError if the validator must not seal."""
+        """Store the seal.
+
+        Raises:
+            LocalProtocolError: If the seal conflicts with the validator's last one.
+        """
         with self._lock:
             require_sealing(seal, self.load(seal.validator))
             self._seals[seal.validator] = seal

@@ -33,9 +33,15 @@ _DEFAULT_REGION = "us-east-1"
 
 
 class BucketStore:
-    """Stores files in a bucket, below a prefix. ``address`` is ``s3://BUCKET`` or ``s3://BUCKET/PREFIX``.
+    """Stores files in a bucket, below a prefix.
 
-    **Raises** UsageError if the address names no bucket or the configuration is unusable.
+    Every method raises TransientError if the store does not answer, and UsageError if it refuses the request.
+
+    Args:
+        address: ``s3://BUCKET`` or ``s3://BUCKET/PREFIX``.
+
+    Raises:
+        UsageError: If the address names no bucket, or the configuration is unusable.
     """
 
     def __init__(self, address: str) -> None:
@@ -45,26 +51,27 @@ class BucketStore:
         if not self._bucket:
             raise UsageError(f"{address} names no bucket; write s3://BUCKET/PREFIX.")
         self._prefix = f"{prefix}/" if prefix else ""
-        with self._failures_named("use"):
+
+        with self._translating_errors("use"):
             session = boto3.session.Session()
             region = session.region_name or os.environ.get("AWS_REGION") or _DEFAULT_REGION
             self._client: Any = session.client("s3", region_name=region, config=_build_config())
 
     def list_names(self) -> list[str]:
-        """Return the names of all files, in ascending order. **Raises** TransientError, UsageError."""
-        with self._failures_named("read"):
+        """Return the names of all files, in ascending order."""
+        with self._translating_errors("read"):
             pages = self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=self._prefix)
             keys = [item["Key"].removeprefix(self._prefix) for page in pages for item in page.get("Contents", ())]
         return sorted(key for key in keys if key and "/" not in key)
 
     def open(self, name: str) -> IO[bytes]:
-        """Open a file for reading. It is downloaded while it is read. **Raises** TransientError, UsageError."""
+        """Open a file for reading. It is downloaded while it is read."""
         key = self._prefix + name
-        with self._failures_named("read"):
+        with self._translating_errors("read"):
             size_bytes = self._client.head_object(Bucket=self._bucket, Key=key)["ContentLength"]
 
         def fetch(first: int, last: int) -> bytes:
-            with self._failures_named("read"):
+            with self._translating_errors("read"):
                 response = self._client.get_object(Bucket=self._bucket, Key=key, Range=f"bytes={first}-{last}")
                 data: bytes = response["Body"].read()
                 return data
@@ -77,16 +84,14 @@ class BucketStore:
 
         An upload that was not completed is aborted. If the process is killed, its data stays invisible in the bucket
         until a lifecycle rule removes it (``AbortIncompleteMultipartUpload``).
-
-        **Raises** TransientError, UsageError.
         """
         target = {"Bucket": self._bucket, "Key": self._prefix + name}
-        with self._failures_named("write"):
+        with self._translating_errors("write"):
             target["UploadId"] = self._client.create_multipart_upload(**target)["UploadId"]
             try:
                 with _Upload(partial(self._client.upload_part, **target)) as file:
                     yield file  # type: ignore[misc]
-                    file.finish()
+                    file.send_piece()  # the last one
                 self._client.complete_multipart_upload(**target, MultipartUpload={"Parts": file.parts})
             except BaseException:
                 with suppress(BotoCoreError, ClientError):
@@ -94,7 +99,7 @@ class BucketStore:
                 raise
 
     @contextmanager
-    def _failures_named(self, verb: str) -> Iterator[None]:
+    def _translating_errors(self, verb: str) -> Iterator[None]:
         try:
             yield
         except (ConnectionError, HTTPClientError) as error:
@@ -131,10 +136,10 @@ class _Upload(io.RawIOBase):
     def write(self, data: Any) -> int:
         self._waiting += data
         while len(self._waiting) > PIECE_BYTES:
-            self.finish()
+            self.send_piece()
         return memoryview(data).nbytes
 
-    def finish(self) -> None:
+    def send_piece(self) -> None:
         """Upload the next piece."""
         number = len(self.parts) + 1
         response = self._send(PartNumber=number, Body=bytes(self._waiting[:PIECE_BYTES]))
@@ -145,7 +150,7 @@ class _Upload(io.RawIOBase):
 class _RemoteFile(io.RawIOBase):
     """Reads a remote file in blocks and keeps the last few of them. ``fetch`` returns the bytes from first to last."""
 
-    def __init__(self, fetch: Any, size_bytes: int) -> None:
+    def __init__(self, fetch: Callable[[int, int], bytes], size_bytes: int) -> None:
         super().__init__()
         self._fetch = fetch
         self._size = size_bytes
@@ -169,6 +174,7 @@ class _RemoteFile(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         if self._position >= self._size:
             return 0
+
         number, start = divmod(self._position, BLOCK_BYTES)
         data = self._get_block(number)[start : start + len(buffer)]
         buffer[: len(data)] = data

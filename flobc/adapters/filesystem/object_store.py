@@ -24,18 +24,18 @@ class FolderStore:
 
     def list_names(self) -> list[str]:
         """Return the names of all files, in ascending order. **Raises** UsageError if the folder cannot be read."""
-        with self._failures_named("read"):
+        with self._translating_errors("read"):
             return sorted(path.name for path in self._root.iterdir()) if self._root.exists() else []
 
     def open(self, name: str) -> IO[bytes]:
         """Open a file for reading. **Raises** DataError if it is not a regular file, UsageError if it is unreadable."""
-        with self._failures_named("read"):
+        with self._translating_errors("read"):
             return open_regular(self._root / name)
 
     @contextmanager
     def writing(self, name: str) -> Iterator[IO[bytes]]:
         """Context manager: yield a file that appears as ``name`` at the end. **Raises** UsageError if that fails."""
-        with self._failures_named("write"):
+        with self._translating_errors("write"):
             self._remove_unfinished()
             with replace_atomically(self._root / name) as file:
                 yield file
@@ -46,7 +46,7 @@ class FolderStore:
                 path.unlink(missing_ok=True)
 
     @contextmanager
-    def _failures_named(self, verb: str) -> Iterator[None]:
+    def _translating_errors(self, verb: str) -> Iterator[None]:
         try:
             yield
         except FileNotFoundError as error:

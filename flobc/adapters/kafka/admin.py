@@ -37,7 +37,7 @@ _REFUSALS = (
     errors.InvalidRequestError,
     errors.InvalidTopicError,
 )
-_NOT_TOLD = (errors.AuthorizationError, errors.IncompatibleBrokerVersion)
+_HIDDEN = (errors.AuthorizationError, errors.IncompatibleBrokerVersion)
 """Managed services hide their brokers: they refuse a request about them, or do not offer it."""
 _MAX_REASON_CHARACTERS = 200
 
@@ -47,23 +47,30 @@ logger = logging.getLogger(__name__)
 def ensure_topic(
     settings: KafkaSettings, name: str, partitions: int, retention_s: float | None, *, is_exact: bool = True
 ) -> None:
-    """Create a topic. If it exists already, check its settings. Like all names here, ``name`` lacks the prefix.
+    """Create a topic. If it exists already, check its settings. Several services may do this at once.
 
-    Kafka must keep records for at least ``retention_s``, or forever if it is None. Without ``is_exact``, another
-    number of partitions is accepted too.
+    Args:
+        settings: How to connect, and the prefix of the topic's name.
+        name: The topic's name. Like all names in this module, it lacks the prefix.
+        partitions: The number of partitions to ask for.
+        retention_s: How long Kafka must keep records at least, or None for forever.
+        is_exact: Whether any other number of partitions is an error.
 
-    **Raises** UsageError that names all needed settings that are wrong or that Kafka refuses, or if the topic exists
-    only under another prefix. **Raises** TransientError if Kafka does not answer.
+    Raises:
+        UsageError: If needed settings are wrong or refused (it names them all), or if the topic exists only under
+            another prefix.
+        TransientError: If Kafka does not answer, or the topic is missing and this user may not create it.
     """
     topic = settings.get_topic(name)
-    with _asking(settings, f"create or check the topic {topic}") as admin:
+    with _open_admin(settings, f"create or check the topic {topic}") as admin:
         if not _exists(admin, settings, name):
             counts = (partitions,) if is_exact else (partitions, BROKERS_CHOICE, 1)
-            # another service may create the topic first; then it is checked below
-            with contextlib.suppress(errors.TopicAlreadyExistsError), _waiting_for_the_maker(settings, topic):
+            # Another service may create the topic first. Then it is checked below.
+            with contextlib.suppress(errors.TopicAlreadyExistsError), _explaining_missing_right(settings, topic):
                 _create(admin, settings, topic, counts, retention_s)
         admin.wait_for_topics([topic], timeout_ms=to_ms(settings.request_timeout_s))
-        _check(admin, settings, name, partitions if is_exact else None, retention_s)
+
+        _check_settings(admin, settings, name, partitions if is_exact else None, retention_s)
         for risk in _list_risks(admin, settings, name, retention_s):
             logger.warning("The topic %s %s", topic, risk)
 
@@ -73,22 +80,30 @@ def _create(
 ) -> None:
     """Create a topic with ``COPIES`` copies, or with one on each broker if there are fewer."""
     try_out = partial(_request_topic, admin, settings, topic, is_trial=True)
+
     # A topic that is created while brokers are away would keep too few copies forever. So the cluster's own default
     # counts too: this trial fails until enough brokers have registered, and then tells the default.
     default = try_out(NewTopic(counts[0], BROKERS_CHOICE)).copies
     copies = min(COPIES, max(default, len(admin.describe_cluster()["brokers"])))
+
     offer = negotiate(try_out, counts, copies, list_settings(retention_s))
-    if missing := offer.list_missing():
+    missing = offer.list_missing()
+    if missing:
         raise UsageError(
             f"Kafka at {settings.address} refuses settings that the topic {topic} needs: "
             f"{_describe_refused(offer, missing)}; ask its operator to allow them, or to create the topic with them."
         )
-    if refusal := offer.answer.refusal or try_out(offer.request, is_trial=False).refusal:
+
+    refusal = offer.answer.refusal
+    if not refusal:
+        refusal = _request_topic(admin, settings, topic, offer.request, is_trial=False).refusal
+    if refusal:
         raise UsageError(
             f"Kafka at {settings.address} refuses to create the topic {topic} with "
             f"{show_count(offer.request.partitions, 'partition')} ({refusal}); correct FLOBC_KAFKA_TOPIC_PREFIX if the "
             "name is the cause, or ask its operator to create the topic."
         )
+
     if offer.refused:
         logger.info("The topic %s has Kafka's defaults instead of %s.", topic, _describe_refused(offer, offer.refused))
 
@@ -96,14 +111,16 @@ def _create(
 def _request_topic(
     admin: KafkaAdminClient, settings: KafkaSettings, topic: str, request: NewTopic, *, is_trial: bool
 ) -> Answer:
-    """Ask Kafka for a new topic. **Raises** the library's error, unless Kafka refuses the request's contents."""
+    """Ask Kafka for a new topic. A refusal of its contents is an answer; other failures raise the library's errors."""
     wanted = {"num_partitions": request.partitions, "replication_factor": request.copies, "configs": request.configs}
     timeout_ms = to_ms(settings.request_timeout_s)
     (answer,) = admin.create_topics({topic: wanted}, timeout_ms, validate_only=is_trial, raise_errors=False)["topics"]
+
     kind = errors.for_code(answer["error_code"])
     if kind is errors.NoError:
         configs = {name: str(config["value"]) for name, config in answer.get("configs", {}).items()}
         return Answer(None, max(answer.get("replication_factor", 1), request.copies, 1), configs)
+
     reason = " ".join((answer.get("error_message") or kind.message).split())[:_MAX_REASON_CHARACTERS].rstrip(".")
     if kind not in _REFUSALS:
         raise kind(reason)
@@ -115,8 +132,13 @@ def _describe_refused(offer: Offer, settings: Iterable[Setting]) -> str:
 
 
 def list_brokers(settings: KafkaSettings) -> list[str]:
-    """Return the ``host:port`` that each broker advertises to this client. **Raises** TransientError, UsageError."""
-    with _asking(settings, "list the brokers") as admin:
+    """Return the ``host:port`` that each broker advertises to this client.
+
+    Raises:
+        TransientError: If Kafka does not answer.
+        UsageError: If it refuses this user.
+    """
+    with _open_admin(settings, "list the brokers") as admin:
         return [f"{broker['host']}:{broker['port']}" for broker in admin.describe_cluster()["brokers"]]
 
 
@@ -138,9 +160,14 @@ class Replication:
 
 
 def describe_replication(settings: KafkaSettings, name: str) -> Replication:
-    """Return the copies of an existing topic. **Raises** TransientError, UsageError."""
+    """Return the copies of an existing topic.
+
+    Raises:
+        TransientError: If Kafka does not answer, or a broker does not know the topic yet.
+        UsageError: If Kafka refuses this user.
+    """
     topic = settings.get_topic(name)
-    with _asking(settings, f"describe the topic {topic}") as admin:
+    with _open_admin(settings, f"describe the topic {topic}") as admin:
         partitions = admin.describe_topics([topic])[0]["partitions"]
         if not partitions:
             raise TransientError(
@@ -148,21 +175,30 @@ def describe_replication(settings: KafkaSettings, name: str) -> Replication:
                 "yet; trying again.",
                 _MISSING_TOPIC_DELAY_S,
             )
+
+        in_sync = {}
+        for partition in partitions:
+            has_leader = partition["leader_id"] >= 0
+            in_sync[partition["partition_index"]] = len(partition["isr_nodes"]) if has_leader else 0
+
         min_in_sync = _read_configs(admin, topic).get("min.insync.replicas")
         return Replication(
-            len(admin.describe_cluster()["brokers"]),
-            min(len(item["replica_nodes"]) for item in partitions),
-            None if min_in_sync is None else int(min_in_sync),
-            {item["partition_index"]: len(item["isr_nodes"]) if item["leader_id"] >= 0 else 0 for item in partitions},
+            brokers=len(admin.describe_cluster()["brokers"]),
+            copies=min(len(partition["replica_nodes"]) for partition in partitions),
+            min_in_sync=None if min_in_sync is None else int(min_in_sync),
+            in_sync=in_sync,
         )
 
 
 def read_socket_buffers(settings: KafkaSettings) -> dict[str, int]:
     """Return the socket buffers of a broker by setting, in bytes; -1 lets the system adapt one to the link.
 
-    The result is empty if this user may not read a broker's settings. **Raises** TransientError.
+    The result is empty if this user may not read a broker's settings.
+
+    Raises:
+        TransientError: If Kafka does not answer.
     """
-    with _asking(settings, "ask for the socket buffers") as admin, contextlib.suppress(*_NOT_TOLD):
+    with _open_admin(settings, "ask for the socket buffers") as admin, contextlib.suppress(*_HIDDEN):
         broker = str(admin.describe_cluster()["brokers"][0]["broker_id"])
         configs = admin.describe_configs([ConfigResource("broker", broker)], config_filter="all")["broker"][broker]
         return {name: int(configs[name]["value"]) for name in _SOCKET_BUFFERS if name in configs}
@@ -170,40 +206,74 @@ def read_socket_buffers(settings: KafkaSettings) -> dict[str, int]:
 
 
 def check_topic(settings: KafkaSettings, name: str, partitions: int | None, retention_s: float | None) -> bool:
-    """Return whether a topic exists. If it does, check it as ``ensure_topic`` does; None accepts any partitions.
+    """Return whether a topic exists. If it does, check it as ``ensure_topic`` does.
 
-    **Raises** UsageError if a setting or the prefix is wrong, TransientError if Kafka does not answer.
+    Args:
+        settings: How to connect, and the prefix of the topic's name.
+        name: The topic's name without the prefix.
+        partitions: The number of partitions that it must have, or None for any.
+        retention_s: How long Kafka must keep records at least, or None for forever.
+
+    Raises:
+        UsageError: If a setting or the prefix is wrong.
+        TransientError: If Kafka does not answer.
     """
-    with _asking(settings, f"check the topic {settings.get_topic(name)}") as admin:
-        is_there = _exists(admin, settings, name)
-        if is_there:
-            _check(admin, settings, name, partitions, retention_s)
-        return is_there
+    with _open_admin(settings, f"check the topic {settings.get_topic(name)}") as admin:
+        exists = _exists(admin, settings, name)
+        if exists:
+            _check_settings(admin, settings, name, partitions, retention_s)
+        return exists
 
 
 def list_risks(settings: KafkaSettings, name: str, retention_s: float | None) -> list[str]:
-    """Return what could go wrong with a usable topic, as sentences without their subject. **Raises** TransientError."""
-    with _asking(settings, f"check the topic {settings.get_topic(name)}") as admin:
+    """Return what could go wrong with a usable topic.
+
+    Args:
+        settings: How to connect, and the prefix of the topic's name.
+        name: The topic's name without the prefix.
+        retention_s: How long Kafka must keep records at least, or None for forever.
+
+    Returns:
+        Sentences without their subject, to follow "The topic NAME".
+
+    Raises:
+        TransientError: If Kafka does not answer.
+    """
+    with _open_admin(settings, f"check the topic {settings.get_topic(name)}") as admin:
         return list(_list_risks(admin, settings, name, retention_s))
 
 
 def delete_topic(settings: KafkaSettings, name: str) -> None:
-    """Delete a topic and its records. **Raises** TransientError, UsageError."""
+    """Delete a topic and its records.
+
+    Raises:
+        TransientError: If Kafka does not answer.
+        UsageError: If this user may not delete it.
+    """
     topic = settings.get_topic(name)
-    with _asking(settings, f"delete {topic}") as admin:
+    with _open_admin(settings, f"delete {topic}") as admin:
         admin.delete_topics([topic])
 
 
 def delete_records(settings: KafkaSettings, name: str, positions: Mapping[int, int]) -> None:
-    """Delete a topic's records before these offsets, by partition. **Raises** TransientError, UsageError."""
+    """Delete a topic's records before these offsets, by partition.
+
+    Raises:
+        TransientError: If Kafka does not answer.
+        UsageError: If this user may not delete them.
+    """
     topic = settings.get_topic(name)
-    with _asking(settings, f"delete old records of {topic}") as admin:
+    with _open_admin(settings, f"delete old records of {topic}") as admin:
         admin.delete_records({TopicPartition(topic, number): offset for number, offset in positions.items()})
 
 
 def get_version(settings: KafkaSettings) -> str:
-    """Return Kafka's version, or an older version that supports the same requests. **Raises** TransientError."""
-    with _asking(settings, "ask for the version") as admin:
+    """Return Kafka's version, or an older version that supports the same requests.
+
+    Raises:
+        TransientError: If no broker answers.
+    """
+    with _open_admin(settings, "ask for the version") as admin:
         brokers = admin.describe_cluster()["brokers"]
         for broker in brokers:
             with contextlib.suppress(errors.KafkaError):  # a broker that has just died is still listed for some seconds
@@ -212,16 +282,21 @@ def get_version(settings: KafkaSettings) -> str:
 
 
 def list_volumes(settings: KafkaSettings) -> list[Usage]:
-    """Return the usage of each volume on which a broker keeps its topics, or an empty list if Kafka does not tell.
+    """Return the usage of each volume on which a broker keeps its topics.
 
-    Kafka tells only users that may describe the cluster. **Raises** TransientError.
+    The list is empty unless this user may describe the cluster.
+
+    Raises:
+        TransientError: If Kafka does not answer.
     """
     volumes = []
-    with _asking(settings, "ask for free space") as admin, contextlib.suppress(*_NOT_TOLD):
+    with _open_admin(settings, "ask for free space") as admin, contextlib.suppress(*_HIDDEN):
         for broker in admin.describe_log_dirs([]):  # no topics, because only the volumes are of interest
             for directory in broker["log_dirs"]:
-                several = len(broker["log_dirs"]) > 1
-                name = f"kafka-{broker['broker']}" + (f":{directory['log_dir']}" if several else "")
+                name = f"kafka-{broker['broker']}"
+                if len(broker["log_dirs"]) > 1:
+                    name += f":{directory['log_dir']}"
+
                 total_bytes = directory["total_bytes"]
                 free_bytes = directory["usable_bytes"]
                 if total_bytes > 0:  # -1 for a failed directory, and from brokers before version 3.3
@@ -230,13 +305,13 @@ def list_volumes(settings: KafkaSettings) -> list[Usage]:
 
 
 @contextlib.contextmanager
-def _asking(settings: KafkaSettings, what: str) -> Iterator[KafkaAdminClient]:
+def _open_admin(settings: KafkaSettings, what: str) -> Iterator[KafkaAdminClient]:
     with contextlib.closing(open_client(KafkaAdminClient, settings)) as admin, translating_errors(settings, what):
         yield admin
 
 
 def _exists(admin: KafkaAdminClient, settings: KafkaSettings, name: str) -> bool:
-    """Return whether a topic exists. **Raises** UsageError if it exists only under another prefix."""
+    """Return whether a topic exists, and refuse one that exists only under another prefix."""
     topics = admin.list_topics()
     if settings.get_topic(name) not in topics:
         refuse_other_prefix(settings, name, topics)
@@ -244,14 +319,16 @@ def _exists(admin: KafkaAdminClient, settings: KafkaSettings, name: str) -> bool
 
 
 def refuse_other_prefix(settings: KafkaSettings, name: str, topics: Iterable[str]) -> None:
-    """**Raises** UsageError if a missing topic is among ``topics`` under another prefix.
+    """Check that a missing topic is not among ``topics`` under another prefix.
 
-    A name contains the id of its chain or federation, so the other nodes use that topic.
+    Raises:
+        UsageError: If it is. A name contains the id of its chain or federation, so the other nodes use that topic.
     """
-    for other in _list_other_prefixes(settings, name, topics):
+    others = _list_other_prefixes(settings, name, topics)
+    if others:
         raise UsageError(
-            f"Kafka at {settings.address} has the topic {other}{name}, but not {settings.get_topic(name)}, so this "
-            f"node would be alone; set FLOBC_KAFKA_TOPIC_PREFIX={other!r} like the other nodes."
+            f"Kafka at {settings.address} has the topic {others[0]}{name}, but not {settings.get_topic(name)}, so this "
+            f"node would be alone; set FLOBC_KAFKA_TOPIC_PREFIX={others[0]!r} like the other nodes."
         )
 
 
@@ -259,7 +336,7 @@ def _list_other_prefixes(settings: KafkaSettings, name: str, topics: Iterable[st
     return sorted({topic.removesuffix(name) for topic in topics if topic.endswith(name)} - {settings.topic_prefix})
 
 
-def _check(
+def _check_settings(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int | None, retention_s: float | None
 ) -> None:
     topic = settings.get_topic(name)
@@ -273,8 +350,10 @@ def _check(
             f"The topic {topic} has {actual} partitions, expected {partitions}. This number decides which partition a "
             "record belongs to. Create the topic again with the expected number."
         )
+
     configs = _read_configs(admin, topic)
-    if wrong := [setting for setting in list_unmet(list_settings(retention_s), configs) if setting.is_required]:
+    wrong = [setting for setting in list_unmet(list_settings(retention_s), configs) if setting.is_required]
+    if wrong:
         found = ", and ".join(
             f"{each.name}={configs[each.name]}, expected {each.describe_expected()}" for each in wrong
         )
@@ -287,6 +366,7 @@ def _list_risks(
     topic = settings.get_topic(name)
     for other in _list_other_prefixes(settings, name, admin.list_topics()):
         yield f"also exists as {other}{name}, which no node here reads; give all nodes one FLOBC_KAFKA_TOPIC_PREFIX."
+
     configs = _read_configs(admin, topic)
     if not configs:
         yield "may delete records too early, because its settings cannot be checked; allow this user DescribeConfigs."
@@ -304,7 +384,7 @@ def _describe_fix(settings: KafkaSettings, topic: str, wrong: Iterable[Setting])
 
 
 @contextlib.contextmanager
-def _waiting_for_the_maker(settings: KafkaSettings, topic: str) -> Iterator[None]:
+def _explaining_missing_right(settings: KafkaSettings, topic: str) -> Iterator[None]:
     """Context manager: if this user may not create the topic, raise an error that says which service creates it."""
     try:
         yield
@@ -317,7 +397,7 @@ def _waiting_for_the_maker(settings: KafkaSettings, topic: str) -> Iterator[None
 
 
 def _count_partitions(admin: KafkaAdminClient, topic: str) -> int:
-    """Return the topic's number of partitions, 0 if it does not exist. **Raises** an error if access is denied."""
+    """Return the topic's number of partitions, or 0 if it does not exist. Denied access raises the library's error."""
     description = admin.describe_topics([topic])[0]
     if description["error_code"] == errors.TopicAuthorizationFailedError.errno:
         raise errors.TopicAuthorizationFailedError(topic)

@@ -40,7 +40,11 @@ class SocketSelector(selectors.PollSelector):
     """
 
     def get_key(self, fileobj: Any) -> selectors.SelectorKey:
-        """Return the key of a registered socket, even if it is closed. **Raises** KeyError."""
+        """Return the key of a registered socket, even if it is closed.
+
+        Raises:
+            KeyError: If the socket is not registered.
+        """
         descriptor = fileobj if isinstance(fileobj, int) else fileobj.fileno()
         return super().get_key(fileobj if descriptor < 0 else descriptor)
 
@@ -49,19 +53,30 @@ class SocketSelector(selectors.PollSelector):
 class KafkaSettings:
     """How to connect to Kafka. ``repr`` does not show passwords.
 
-    - ``address``: ``host:port``, or several separated by commas.
-    - ``request_timeout_s``: longest wait for one answer.
-    - ``delivery_timeout_s``: longest time until an appended record is acknowledged, including all retries. It must be
-      at least ``request_timeout_s``.
-    - ``append_timeout_s``: how long ``append`` may block while ``max_waiting_bytes`` wait for acknowledgement.
-    - ``max_waiting_bytes``: most bytes that may wait for acknowledgement.
-    - ``fetch_wait_s``: how long a broker holds a reader's request while it has no records. After a ``seek``, the reader
-      first waits for this answer.
-    - ``linger_s``: how long an appended record waits for further ones, which then share a request.
-    - ``proxy``: the HTTP proxy through which all connections go, if any.
-    - ``token_source``, ``sasl_extensions``: for OAUTHBEARER, an endpoint or a file, and names with values.
-    - ``topic_prefix``: what precedes the name of every topic.
-    - ``on_throttle``: called in the library's thread with the seconds for which a quota pauses a connection.
+    Attributes:
+        address: ``host:port``, or several separated by commas.
+        client_id: The name of this client in the brokers' logs and quotas.
+        connect_timeout_s: The longest wait for the first broker's answer.
+        request_timeout_s: The longest wait for one answer.
+        delivery_timeout_s: The longest time until an appended record is acknowledged, including all retries. It must
+            be at least ``request_timeout_s``.
+        append_timeout_s: How long ``append`` may block while ``max_waiting_bytes`` wait for acknowledgement.
+        max_waiting_bytes: The most bytes that may wait for acknowledgement.
+        security_protocol: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
+        sasl_mechanism: The kind of login, in Kafka's spelling, or None.
+        sasl_username: The user for mechanisms with a password.
+        sasl_password: That user's password.
+        tls_ca_file: The CAs that may sign a broker's certificate, or None for the system's.
+        tls_certificate_file: This client's certificate, for mutual TLS.
+        tls_key_file: The private key of that certificate.
+        fetch_wait_s: How long a broker holds a reader's request while it has no records. After a ``seek``, the reader
+            first waits for this answer.
+        proxy: The HTTP proxy through which all connections go, if any.
+        linger_s: How long an appended record waits for further ones, which then share a request.
+        token_source: For OAUTHBEARER, the endpoint that issues tokens, or a file that holds one.
+        sasl_extensions: For OAUTHBEARER, names with values that accompany the token.
+        topic_prefix: What precedes the name of every topic.
+        on_throttle: Called in the library's thread with the seconds for which a quota pauses a connection.
     """
 
     address: str
@@ -88,7 +103,7 @@ class KafkaSettings:
 
     @property
     def token_provider(self) -> TokenProvider | None:
-        """What gives the tokens for OAUTHBEARER, or None."""
+        """The provider of tokens for OAUTHBEARER, or None."""
         return None if self.token_source is None else get_token_provider(self.token_source, self.sasl_extensions)
 
     def get_topic(self, name: str) -> str:
@@ -127,9 +142,14 @@ def to_ms(duration_s: float) -> int:
 
 
 def build_context(settings: KafkaSettings) -> ssl.SSLContext:
-    """Return the TLS context for connections. **Raises** UsageError if a file is invalid."""
+    """Return the TLS context for connections.
+
+    Raises:
+        UsageError: If a certificate or key cannot be read or used.
+    """
     options = settings.build_options()
     names = [name for name in (options["ssl_cafile"], options["ssl_certfile"], options["ssl_keyfile"]) if name]
+
     try:
         context = ssl.create_default_context(cafile=options["ssl_cafile"])
         if options["ssl_certfile"]:
@@ -146,12 +166,17 @@ def build_context(settings: KafkaSettings) -> ssl.SSLContext:
 def find_refusal(settings: KafkaSettings) -> str | None:
     """Return the reason why TLS connections fail, or None. None can also mean that no server is reachable.
 
-    **Raises** UsageError if a file is invalid.
+    Raises:
+        UsageError: If a certificate or key cannot be read or used.
     """
     context = build_context(settings)
     connect = connect_directly if settings.proxy is None else settings.proxy.connect
-    refusals = (ask_for_refusal(address, context, connect) for address in settings.address.split(","))
-    return next(filter(None, refusals), None)
+
+    for address in settings.address.split(","):
+        refusal = ask_for_refusal(address, context, connect)
+        if refusal:
+            return refusal
+    return None
 
 
 Client = TypeVar("Client")
@@ -176,19 +201,25 @@ _BROKEN = (errors.CorruptRecordError, errors.UnsupportedCodecError)
 
 
 def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options: Any) -> Client:
-    """Return a connected client of the library.
+    """Return a connected client of the library. ``kind`` is its class, and ``options`` override the settings.
 
-    **Raises** TransientError if Kafka does not answer, UsageError if it refuses the connection.
+    Raises:
+        TransientError: If Kafka does not answer.
+        UsageError: If Kafka, the proxy or the token endpoint refuses the connection.
     """
     prepare_library()
+
+    # Try the files and the token first: in the library's thread, their errors would be lost.
     has_tls = settings.security_protocol.endswith("SSL")
     if has_tls:
         build_context(settings)
     if settings.token_provider is not None:
-        settings.token_provider.get_token()  # in the library's thread, its errors would be lost
+        settings.token_provider.get_token()
+
     try:
         return _open_past_hung_broker(kind, settings, options)
     except TransientError as error:
+        # The library reports a refusal by the proxy or by TLS like an outage, so ask them directly.
         if settings.proxy is not None:
             settings.proxy.require_tunnel(settings.address.split(","))
         refusal = find_refusal(settings) if has_tls else None
@@ -208,29 +239,28 @@ def _open_past_hung_broker(kind: Callable[..., Client], settings: KafkaSettings,
     attempts = min(len(addresses), _MAX_ATTEMPTS)
     if attempts == 1:
         return _open_client(kind, settings, options)
-    *earlier, last = (
-        {
-            **options,
-            "bootstrap_servers": [address for at, address in enumerate(addresses) if at % attempts != left_out],
-            "bootstrap_timeout_ms": to_ms(settings.connect_timeout_s / 2),
-        }
-        for left_out in range(attempts)
-    )
-    for attempt in earlier:
+
+    def open_without(left_out: int) -> Client:
+        servers = [address for index, address in enumerate(addresses) if index % attempts != left_out]
+        bootstrap = {"bootstrap_servers": servers, "bootstrap_timeout_ms": to_ms(settings.connect_timeout_s / 2)}
+        return _open_client(kind, settings, {**options, **bootstrap})
+
+    for left_out in range(attempts - 1):
         with contextlib.suppress(TransientError):
-            return _open_client(kind, settings, attempt)
-    return _open_client(kind, settings, last)
+            return open_without(left_out)
+    return open_without(attempts - 1)
 
 
 def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
     opened: list[Any] = []
 
     def open_connections(**configs: Any) -> Any:
-        opened.append(KafkaNetClient(**configs))
-        raise_refusals(opened[-1])
+        client = KafkaNetClient(**configs)
+        opened.append(client)
+        raise_refusals(client)
         if settings.on_throttle is not None:
-            report_throttling(opened[-1], settings.on_throttle)
-        return opened[-1]
+            report_throttling(client, settings.on_throttle)
+        return client
 
     with translating_errors(settings, "connect"):
         try:
@@ -259,6 +289,7 @@ def explain_error(error: BaseException, settings: KafkaSettings, what: str) -> F
     """
     reason = _describe(error)
     server = f"Kafka at {settings.address}"
+
     if isinstance(error, _GONE):
         return DataError(
             f"Cannot {what}: {server} no longer has the next record ({reason}); start from a newer "
@@ -266,6 +297,7 @@ def explain_error(error: BaseException, settings: KafkaSettings, what: str) -> F
         )
     if isinstance(error, _BROKEN):
         return DataError(f"Cannot {what}: a record at {server} is broken ({reason}); restore the topic.")
+
     if isinstance(error, _REFUSED) or "AuthorizationFailedError" in reason:
         # if a producer has no right to write, the library raises a general error, and only its text says why
         login = "user, password" if settings.token_source is None else "token, SASL extensions"
@@ -274,6 +306,7 @@ def explain_error(error: BaseException, settings: KafkaSettings, what: str) -> F
         )
     if isinstance(error, _UNSUITABLE):
         return UsageError(f"Cannot {what}: {server} rejects it ({reason}); correct the topic's name or settings.")
+
     return TransientError(f"Cannot {what} now: {server} failed ({reason}); trying again.", _RETRY_DELAY_S)
 
 

@@ -31,7 +31,8 @@ class CountingSelector(SocketSelector):
         for key, events in ready:
             if events & selectors.EVENT_READ:
                 with suppress(OSError):  # the library finds out by itself that the socket is closed
-                    self.received_bytes += _INT.unpack(fcntl.ioctl(key.fd, termios.FIONREAD, bytes(_INT.size)))[0]
+                    (waiting_bytes,) = _INT.unpack(fcntl.ioctl(key.fd, termios.FIONREAD, bytes(_INT.size)))
+                    self.received_bytes += waiting_bytes
         return ready
 
 

@@ -56,7 +56,7 @@ def raise_refusals(client: Any) -> None:
     get_connection = manager.get_connection
     build_transport = manager._build_transport
 
-    def get_and_listen(node: Any, *arguments: Any, **options: Any) -> Any:
+    def get_watched_connection(node: Any, *arguments: Any, **options: Any) -> Any:
         def note(error: BaseException) -> None:
             if isinstance(error, LOGIN_REFUSED):
                 refused[node] = error
@@ -67,29 +67,34 @@ def raise_refusals(client: Any) -> None:
         connection.init_future.add_errback(note)
         return connection
 
-    async def build_listening(*arguments: Any, **options: Any) -> Any:
+    async def build_patched_transport(*arguments: Any, **options: Any) -> Any:
         transport = await build_transport(*arguments, **options)
-        _hear_last_words(transport)
+        _deliver_last_message(transport)
         return transport
 
-    manager.get_connection = get_and_listen
-    manager._build_transport = build_listening
+    manager.get_connection = get_watched_connection
+    manager._build_transport = build_patched_transport
 
 
-def _hear_last_words(transport: Any) -> None:
+def _deliver_last_message(transport: Any) -> None:
+    """Make a transport report the end of its connection only after the data that arrived with it."""
     receive = transport._sock_recv
-    ends: list[BaseException] = []
+    postponed_error: BaseException | None = None
 
-    def receive_words_first() -> tuple[bytes, BaseException | None]:
-        if ends:
-            return b"", ends.pop()
-        data, end = receive()
-        if data and end is not None:
-            ends.append(end)
-            end = None
-        return data, end
+    def receive_data_first() -> tuple[bytes, BaseException | None]:
+        nonlocal postponed_error
+        if postponed_error is not None:
+            error = postponed_error
+            postponed_error = None
+            return b"", error
 
-    transport._sock_recv = receive_words_first
+        data, error = receive()
+        if data and error is not None:
+            postponed_error = error
+            return data, None
+        return data, error
+
+    transport._sock_recv = receive_data_first
 
 
 def report_throttling(client: Any, on_throttle: Callable[[float], None]) -> None:
@@ -97,22 +102,23 @@ def report_throttling(client: Any, on_throttle: Callable[[float], None]) -> None
     manager = client._manager
     get_connection = manager.get_connection
 
-    def get_and_listen(*arguments: Any, **options: Any) -> Any:
+    def get_watched_connection(*arguments: Any, **options: Any) -> Any:
         connection = get_connection(*arguments, **options)
         if "_maybe_throttle" not in vars(connection):
-            _hear_throttling(connection, on_throttle)
+            _watch_throttling(connection, on_throttle)
         return connection
 
-    manager.get_connection = get_and_listen
+    manager.get_connection = get_watched_connection
 
 
-def _hear_throttling(connection: Any, on_throttle: Callable[[float], None]) -> None:
+def _watch_throttling(connection: Any, on_throttle: Callable[[float], None]) -> None:
     throttle = connection._maybe_throttle
     until_s = 0.0
 
     def throttle_and_report(response: Any) -> None:
         nonlocal until_s
         throttle(response)
+
         now_s = time.monotonic()
         # The answers to requests that were on their way together all name the same pause.
         added_s = now_s + getattr(response, "throttle_time_ms", 0) / 1000 - max(until_s, now_s)
@@ -184,8 +190,8 @@ def read_traces(headers: Sequence[tuple[str, bytes | None]]) -> tuple[str, ...]:
     return tuple(map(read_traceparent, values[:MAX_TRACES]))
 
 
-_NAME = HEADER.encode()
-_LONGEST = 256
+_HEADER_NAME = HEADER.encode()
+_MAX_TRACE_BYTES = 256
 """Longest valid ``traceparent``. A longer value counts as an empty one."""
 
 
@@ -195,22 +201,28 @@ def limit_headers() -> None:
 
 
 def read_record(batch: Any) -> Any:
-    """Return the record at the batch's current position and advance to the next. **Raises** CorruptRecordError."""
+    """Return the record at the batch's current position, and advance to the next.
+
+    Raises:
+        CorruptRecordError: If the record's fields do not fit its length.
+    """
     buffer = memoryview(batch._buffer)
     length, start = decode_varint(buffer, batch._pos)
     end = start + length
+
     _, at = decode_varint(buffer, start)  # attributes
-    later_ms, at = decode_varint(buffer, at)
-    delta, at = decode_varint(buffer, at)
+    time_delta_ms, at = decode_varint(buffer, at)
+    offset_delta, at = decode_varint(buffer, at)
     key, at = _read_bytes(buffer, at)
     value, at = _read_bytes(buffer, at)
     if not start <= at <= end <= len(buffer):
         raise CorruptRecordError(f"A record of {length} bytes does not end where its batch says.")
-    batch._pos = end
-    by_broker = batch.timestamp_type == batch.LOG_APPEND_TIME
-    time_ms = batch.max_timestamp if by_broker else batch.first_timestamp + later_ms
+    batch._pos = end  # past all headers, also those that are not read
+
+    has_brokers_time = batch.timestamp_type == batch.LOG_APPEND_TIME
+    time_ms = batch.max_timestamp if has_brokers_time else batch.first_timestamp + time_delta_ms
     kind = ControlRecord if batch.is_control_batch else DefaultRecord
-    offset = batch.base_offset + delta
+    offset = batch.base_offset + offset_delta
     return kind(length, offset, time_ms, batch.timestamp_type, key, value, _read_traces(buffer[:end], at))
 
 
@@ -228,12 +240,14 @@ def _read_traces(record: memoryview, at: int) -> list[tuple[str, bytes]]:
         for _ in range(min(count, MAX_TRACES)):
             size, at = decode_varint(record, at)
             name = record[at : at + max(size, 0)]
-            at = at + max(size, 0)
+            at += max(size, 0)
+
             size, at = decode_varint(record, at)
             value = record[at : at + max(size, 0)]
-            at = at + max(size, 0)
-            if name == _NAME:
-                traces.append((HEADER, bytes(value) if size <= _LONGEST else b""))
+            at += max(size, 0)
+
+            if name == _HEADER_NAME:
+                traces.append((HEADER, bytes(value) if size <= _MAX_TRACE_BYTES else b""))
     except (ValueError, IndexError):
         pass
     return traces
@@ -262,11 +276,11 @@ def prepare_library(version: str = kafka.__version__) -> None:
 
 def _build_locked(compile_codec: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(compile_codec)
-    def compile_alone(*arguments: Any, **options: Any) -> Any:
+    def compile_locked(*arguments: Any, **options: Any) -> Any:
         with _compiling:
             return compile_codec(*arguments, **options)
 
-    return compile_alone
+    return compile_locked
 
 
 def get_topic_id(consumer: Any, topic: str) -> bytes:

@@ -60,7 +60,9 @@ class RecordWriter:
     def __init__(self, settings: KafkaSettings, topic: str) -> None:
         self._settings = settings
         self._topic = topic
+
         self._sending = threading.Lock()  # held to open, use or close a producer; never by the library's thread
+
         self._changed = threading.Condition()  # guards the fields below; never held during a blocking call
         self._waiting: dict[Future[None], _Waiting] = {}
         self._waiting_bytes = 0
@@ -70,24 +72,32 @@ class RecordWriter:
         self._stretch = 1
         self._quick_records = 0
         self._has_lost_large = False
+
         self._producer: KafkaProducer | None = None
         self._watchdog: threading.Thread | None = None
 
     def append(
         self, partition: int, key: bytes, value: bytes, headers: Sequence[tuple[str, bytes]] = ()
     ) -> Future[None]:
-        """Send a record and return its future (see ``Topic.append``). **Raises** TransientError, UsageError."""
+        """Send a record and return its future (see ``Topic.append``).
+
+        Raises:
+            TransientError: If Kafka does not answer, or too many bytes wait for it for too long.
+            UsageError: If Kafka refuses this user or the record.
+        """
         until_s = time.monotonic() + self._settings.append_timeout_s
         future: Future[None] = Future()
         future.set_running_or_notify_cancel()  # a record on its way cannot be cancelled
+
         with self._reserve_turn(until_s):
             producer = self._open()
-            beside_bytes = RECORD_OVERHEAD_BYTES * (1 + len(headers))
-            self._add(future, len(key) + len(value) + beside_bytes, until_s)
+            overhead_bytes = RECORD_OVERHEAD_BYTES * (1 + len(headers))
+            self._add(future, len(key) + len(value) + overhead_bytes, until_s)
             try:
                 sent = producer.send(self._topic, value=value, key=key, partition=partition, headers=list(headers))
             except (KafkaError, ValueError) as error:
                 raise self._fail(future, error) from error
+
         sent.add_callback(lambda _: self._settle(future, None))
         sent.add_errback(lambda error: self._fail(future, error))
         return future
@@ -100,6 +110,7 @@ class RecordWriter:
             self._closed = True
             self._failure = self._failure or self._build_failure("the topic was closed before Kafka acknowledged it")
             self._changed.notify_all()
+
         if self._watchdog is not None:
             self._watchdog.join(max(1.0, until_s - time.monotonic()))
 
@@ -123,6 +134,7 @@ class RecordWriter:
         if self._failure is not None:
             self._give_up()
         self._shorten_timeouts()
+
         if self._producer is None:
             self._producer = open_client(
                 KafkaProducer,
@@ -137,6 +149,7 @@ class RecordWriter:
                 allow_auto_create_topics=False,
                 metrics_enabled=False,
             )
+
         if self._watchdog is None:
             self._watchdog = threading.Thread(target=self._watch, name=f"{self._topic} writer", daemon=True)
             self._watchdog.start()
@@ -162,21 +175,24 @@ class RecordWriter:
     def _add(self, future: Future[None], size_bytes: int, until_s: float) -> None:
         """Wait until there is room for a record, then add the record to the waiting ones."""
         with self._changed:
-            room = self._settings.max_waiting_bytes
             has_room = self._changed.wait_for(
-                lambda: self._failure is not None or self._waiting_bytes + size_bytes <= room or not self._waiting,
-                max(0.0, until_s - time.monotonic()),
+                lambda: self._failure is not None or self._has_room(size_bytes), max(0.0, until_s - time.monotonic())
             )
             if self._failure is not None:
                 raise self._failure
             if not has_room:
                 raise self._build_failure(f"{self._waiting_bytes} bytes already wait for acknowledgement")
+
             now_s = time.monotonic()
-            given_up_s = now_s + self._stretch * self._settings.delivery_timeout_s + _GRACE_S
-            self._waiting[future] = _Waiting(size_bytes, now_s, given_up_s)
+            deadline_s = now_s + self._stretch * self._settings.delivery_timeout_s + _GRACE_S
+            self._waiting[future] = _Waiting(size_bytes, since_s=now_s, until_s=deadline_s)
             self._waiting_bytes += size_bytes
             if len(self._waiting) == 1:
                 self._changed.notify_all()  # tell the watching thread about the new deadline
+
+    def _has_room(self, size_bytes: int) -> bool:
+        """Return whether a record may be sent. One that is above the limit by itself goes alone."""
+        return not self._waiting or self._waiting_bytes + size_bytes <= self._settings.max_waiting_bytes
 
     def _fail(self, future: Future[None], error: BaseException) -> FlobcError:
         """Make a record's future fail, because the library reported an error. Return the translated error."""
@@ -188,6 +204,7 @@ class RecordWriter:
                 own = self._waiting.get(future)
                 if own is not None and own.size_bytes < self._too_large_bytes:
                     failure = self._build_failure("it waited behind a record that is too large")
+
         self._settle(future, failure)
         return failure
 
@@ -198,48 +215,63 @@ class RecordWriter:
             if waiting is None:
                 return
             self._waiting_bytes -= waiting.size_bytes
+
             if waiting.size_bytes > _LARGE_BYTES:
                 self._has_lost_large |= isinstance(failure, TransientError)
                 is_quick = time.monotonic() - waiting.since_s < self._stretch * self._settings.request_timeout_s / 4
                 self._quick_records = self._quick_records + 1 if is_quick else 0
+
             if failure is not None and self._too_large_bytes is not None:
                 self._failure = self._failure or self._build_failure("it waited behind a record that is too large")
             self._failure = self._failure or failure
             self._changed.notify_all()
+
         _finish(future, failure)
 
     def _watch(self) -> None:
         """Close the producer when a record failed or is overdue, and when the writer is closed."""
         while True:
-            with self._changed:
-                while self._failure is None:
-                    oldest = next(iter(self._waiting.values()), None)
-                    now_s = time.monotonic()
-                    if oldest is not None and oldest.until_s <= now_s:
-                        self._failure = self._build_failure("it was not acknowledged in time")
-                        self._has_lost_large = oldest.size_bytes > _LARGE_BYTES
-                        break
-                    self._changed.wait(None if oldest is None else oldest.until_s - now_s)
+            self._wait_for_failure()
+
             with self._sending:
-                if self._failure is not None:
+                if self._failure is not None:  # ``append`` may have dealt with it meanwhile
                     self._give_up()
                 if self._closed:
                     return
 
+    def _wait_for_failure(self) -> None:
+        """Wait until there is a failure. If the oldest record misses its deadline, that is one."""
+        with self._changed:
+            while self._failure is None:
+                oldest = next(iter(self._waiting.values()), None)
+                now_s = time.monotonic()
+                if oldest is None:
+                    self._changed.wait()
+                elif now_s < oldest.until_s:
+                    self._changed.wait(oldest.until_s - now_s)
+                else:
+                    self._failure = self._build_failure("it was not acknowledged in time")
+                    self._has_lost_large = oldest.size_bytes > _LARGE_BYTES
+
     def _give_up(self) -> None:
         """Close the producer and fail its waiting records. The caller must hold ``_sending``."""
         self._close_producer()
+
         with self._changed:
             failure = self._failure
             self._failure = None
             self._too_large_bytes = None
+
             self._stretch = min(_MAX_STRETCH, 2 * self._stretch) if self._has_lost_large else 1
             self._has_lost_large = False
             self._quick_records = 0
+
             lost = self._waiting
             self._waiting = {}
             self._waiting_bytes = 0
             self._changed.notify_all()
+
+        # Outside the lock, because a future runs its callbacks.
         for future in lost:
             _finish(future, failure)
 

@@ -43,19 +43,25 @@ class _Batch:
 
 
 class StoredTopic:
-    """Reads the topic ``name`` from ``directory``, the ``log.dirs`` of a broker. The broker need not be running.
+    """Reads a topic from a broker's files. The broker need not be running.
 
     Implements the port ``flobc.ports.topics.Topic`` for reading. Records that the broker writes later are ignored.
 
-    **Raises** TransientError if the directory has no such topic, and DataError if its files cannot be read.
+    Args:
+        directory: The broker's ``log.dirs``.
+        name: The topic's name, with its prefix.
+
+    Raises:
+        TransientError: If the directory has no such topic.
+        DataError: If the topic's files cannot be read.
     """
 
     def __init__(self, directory: Path, name: str) -> None:
-
         folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
         if not folders or set(folders) != set(map(str, range(len(folders)))):
             raise TransientError(f"Kafka's files in {directory} have no topic {name}; start the system again.", 0)
         self._folders = [folders[str(number)] for number in range(len(folders))]
+
         try:
             self.topic_id = _read_topic_id(self._folders[0])
             deleted = _read_starts(directory / _STARTS)
@@ -66,6 +72,7 @@ class StoredTopic:
             }
         except (OSError, ValueError) as error:
             raise DataError(f"Kafka's files in {directory} cannot be read ({error}); restore them.") from error
+
         self._next: dict[int, int] = {}
         self.seek({})
 
@@ -75,19 +82,31 @@ class StoredTopic:
         return False
 
     def read(self, timeout_s: float) -> list[Entry]:
-        """Return the next records, in the order of their partitions; empty at the end. **Raises** DataError."""
-        for number, batches in enumerate(self._batches):
-            entries = list[Entry]()
-            size_bytes = 0
-            for batch in batches[bisect_right(batches, self._next[number], key=attrgetter("end")) :]:
-                entries += [entry for entry in self._parse(number, batch) if entry.offset >= self._next[number]]
-                self._next[number] = batch.end
-                size_bytes = size_bytes + batch.size_bytes
-                if size_bytes >= _READ_BYTES:
-                    break
+        """Return the next records, in the order of their partitions; empty at the end.
+
+        Raises:
+            DataError: If a segment is damaged.
+        """
+        for partition in range(len(self._batches)):
+            entries = self._read_partition(partition)
             if entries:
                 return entries
         return []
+
+    def _read_partition(self, partition: int) -> list[Entry]:
+        batches = self._batches[partition]
+        first_unread = bisect_right(batches, self._next[partition], key=attrgetter("end"))
+
+        entries: list[Entry] = []
+        size_bytes = 0
+        for batch in batches[first_unread:]:
+            # After a seek, the position may be in the middle of a batch.
+            entries += [entry for entry in self._parse(partition, batch) if entry.offset >= self._next[partition]]
+            self._next[partition] = batch.end
+            size_bytes += batch.size_bytes
+            if size_bytes >= _READ_BYTES:
+                break
+        return entries
 
     def _parse(self, partition: int, batch: _Batch) -> Iterator[Entry]:
         try:
@@ -96,6 +115,7 @@ class StoredTopic:
                 batch_records = MemoryRecords(file.read(batch.size_bytes)).next_batch()
             if batch_records is None or not batch_records.validate_crc():
                 raise CorruptRecordError("a checksum is wrong")
+
             if not batch_records.is_control_batch:
                 for record in batch_records:
                     yield Entry(partition, record.offset, record.value or b"", read_traces(record.headers))
@@ -146,9 +166,9 @@ def _list_batches(folder: Path) -> Iterator[_Batch]:
                 batch_bytes = _START.size + rest_bytes
                 if rest_bytes <= 0 or position + batch_bytes > size_bytes:
                     break
-                yield _Batch(
-                    first + _LAST_DELTA.unpack_from(head, _LAST_DELTA_AT)[0] + 1, segment, position, batch_bytes
-                )
+
+                (last_delta,) = _LAST_DELTA.unpack_from(head, _LAST_DELTA_AT)
+                yield _Batch(end=first + last_delta + 1, segment=segment, position=position, size_bytes=batch_bytes)
                 position += batch_bytes
 
 
@@ -156,7 +176,8 @@ def _read_topic_id(folder: Path) -> bytes:
     """Return the topic's id, as a broker reports it, or empty bytes if it is unknown."""
     path = folder / "partition.metadata"
     lines = path.read_text().splitlines() if path.exists() else []
-    for name, _, value in (line.partition(":") for line in lines):
+    for line in lines:
+        name, _, value = line.partition(":")
         if name == "topic_id":
             try:
                 return base64.urlsafe_b64decode(value.strip() + "==")

@@ -62,12 +62,17 @@ class KafkaTopic:
     connection for writing is opened at the first ``append``. Callbacks of a future run in a thread of Kafka's client
     and must not block.
 
-    - ``name``: the topic's name, without the prefix of ``settings``.
-    - ``meter``, ``label``: where to record metrics, and the topic's name in them.
-    - ``is_lossy``: whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
-      again is read from its start. If not, both cases are errors, because a complete log must not miss any record.
+    Args:
+        settings: How to connect, and the prefix of the topic's name.
+        name: The topic's name without the prefix.
+        meter: Where to record the metrics ``flobc_kafka_*``.
+        label: The topic's name in those metrics.
+        is_lossy: Whether this topic may lose records. If so, deleted records are skipped, and a topic that was created
+            again is read from its start. If not, both are errors, because a complete log must not miss any record.
 
-    **Raises** TransientError if Kafka does not answer or the topic does not exist yet, UsageError if access is refused.
+    Raises:
+        TransientError: If Kafka does not answer, or the topic does not exist yet.
+        UsageError: If access is refused, or the topic exists only under another prefix.
     """
 
     def __init__(
@@ -78,13 +83,15 @@ class KafkaTopic:
         for what in ("publish", "read"):  # start at 0, because Prometheus's increase() misses the first sample
             meter.add(f"flobc_kafka_{what}_errors_total", 0, topic=label)
         meter.add("flobc_kafka_throttled_seconds_total", 0, topic=label)
+
         self._name = name
         self._topic = settings.get_topic(name)
         self._report_throttle = settings.on_throttle
         self._paused_until_s = 0.0
         self._settings = replace(settings, on_throttle=self._on_reader_throttle)
         self._is_lossy = is_lossy
-        self._stretch = 1
+
+        self._stretch = 1  # the factor of the consumer's timeout
         self._opened_s = time.monotonic()
         self._download = DownloadProgress()
         self._consumer = _open_consumer(self._settings, self._download)
@@ -95,13 +102,19 @@ class KafkaTopic:
             raise
         self.topic_id = get_topic_id(self._consumer, self._topic)
         self._consumer.assign(self._partitions)
-        self._heard_s = self._polled_s = self._counted_s = time.monotonic()
-        self._waiting_since_s: float | None = None
-        self._exchanges = 0
+
+        now_s = time.monotonic()
+        self._heard_s = now_s  # the last sign that Kafka is reachable
+        self._polled_s = now_s
+        self._counted_s = now_s  # the last count of the partitions
+        self._waiting_since_s: float | None = None  # since when unread records exist, but do not arrive
+        self._has_replaced_consumer = False
         self._is_receiving = False
         self._newest_ms = 0
+
         self._next: dict[int, int] = {}
         self.seek({})
+
         self._writer = RecordWriter(replace(settings, on_throttle=self._on_throttle), self._topic)
 
     def _on_throttle(self, pause_s: float) -> None:
@@ -130,12 +143,14 @@ class KafkaTopic:
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
         """Append a record to the partition of ``key``. ``traces`` become headers of the record."""
         require_entry(key, value, MAX_RECORD_BYTES)
+
         start_s = time.monotonic()
         try:
             future = self._writer.append(self.find_partition(key), key, value, write_traces(traces))
         except FlobcError:
             self._meter.add("flobc_kafka_publish_errors_total", topic=self._label)
             raise
+
         future.add_done_callback(lambda done: self._on_answer(done, start_s, len(key) + len(value)))
         return future
 
@@ -147,15 +162,19 @@ class KafkaTopic:
         self._meter.add("flobc_kafka_sent_bytes_total", size_bytes, topic=self._label)
 
     def read(self, timeout_s: float) -> list[Entry]:
-        """Return the next records.
+        """Return the next records, or none after ``timeout_s``.
 
-        If Kafka is unreachable, this raises an error, at most a few request timeouts after ``timeout_s``.
+        Raises:
+            TransientError: If Kafka is unreachable. This takes at most a few request timeouts more than ``timeout_s``.
+            LogLostError: If the topic is not lossy, and Kafka has deleted it or its next records.
+            FlobcError: If records cannot arrive in this process, which must then be restarted.
         """
         try:
             entries = self._read(timeout_s)
         except TransientError:
             self._meter.add("flobc_kafka_read_errors_total", topic=self._label)
             raise
+
         records, age_s = self.measure_lag()
         self._meter.set("flobc_kafka_lag_records", records, topic=self._label)
         self._meter.set("flobc_kafka_lag_seconds", age_s, topic=self._label)
@@ -168,42 +187,50 @@ class KafkaTopic:
     def _read(self, timeout_s: float) -> list[Entry]:
         if self._stretch > 1 and not self._is_receiving and time.monotonic() - self._opened_s > _STRETCHED_S:
             self._reopen(self._stretch // 2)
+
         begun_s = time.monotonic()
         with translating_errors(self._settings, f"read {self._topic}"):
             self._follow_partitions()
-            entries = self._poll(timeout_s)
-        self._download.on_poll(begun_s, has_records=bool(entries))
+            polled = self._poll(timeout_s)
+        self._download.on_poll(begun_s, has_records=bool(polled))
         self._is_receiving = self._download.is_receiving
+
         if not self._is_same_topic():
             return []
-        if entries:
-            self._heard_s = time.monotonic()
-            self._waiting_since_s = None
-            self._exchanges = 0
-            self._next |= {
-                topic_partition.partition: records[-1].offset + 1 for topic_partition, records in entries.items()
-            }
-            self._newest_ms = max(records[-1].timestamp for records in entries.values())
-        elif self._is_receiving:
-            self._heard_s = time.monotonic()
-            self._waiting_since_s = None
+        if not polled:
+            self._check_silence()
+            return []
+
+        self._note_sign_of_life()
+        self._has_replaced_consumer = False
+        self._newest_ms = max(records[-1].timestamp for records in polled.values())
+
+        entries = []
+        for partition, records in polled.items():
+            self._next[partition.partition] = records[-1].offset + 1
+            for record in records:
+                value = record.value or b""  # a record without a value is not ours; the caller rejects it as empty
+                entries.append(Entry(partition.partition, record.offset, value, read_traces(record.headers)))
+        return entries
+
+    def _check_silence(self) -> None:
+        """Find out why a poll returned nothing. The library does not tell an empty topic from an unreachable Kafka."""
+        if self._is_receiving:
+            self._note_sign_of_life()
             self._adapt_to_link()
         elif time.monotonic() < self._paused_until_s:  # a quota explains the silence
-            self._heard_s = time.monotonic()
-            self._waiting_since_s = None
+            self._note_sign_of_life()
         elif time.monotonic() - self._heard_s > _SILENCE_S:
             try:
-                self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
+                self._replace_stuck_consumer()
             except TransientError:
                 if not self._is_lossy:
-                    self.require_unchanged()  # nor a deleted topic from one without a leader
+                    self.require_unchanged()  # a deleted topic looks like one without a leader
                 raise
-        # a record without a value is not ours; the caller rejects it as empty
-        return [
-            Entry(partition.partition, record.offset, record.value or b"", read_traces(record.headers))
-            for partition, records in entries.items()
-            for record in records
-        ]
+
+    def _note_sign_of_life(self) -> None:
+        self._heard_s = time.monotonic()
+        self._waiting_since_s = None
 
     def _follow_partitions(self) -> None:
         """Also read the partitions that an operator has added, because a writer that starts later uses them.
@@ -212,6 +239,7 @@ class KafkaTopic:
         """
         if not self._is_lossy or time.monotonic() - self._counted_s < _PAUSE_S:
             return
+
         self._counted_s = time.monotonic()
         count = len(self._consumer.partitions_for_topic(self._topic))
         if count > self.partitions:
@@ -222,25 +250,31 @@ class KafkaTopic:
     def _poll(self, timeout_s: float) -> dict[TopicPartition, list[Any]]:
         if time.monotonic() - self._polled_s > _PAUSE_S:
             self._update_metadata()
+
         try:
             polled: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
         except (OffsetOutOfRangeError, LogTruncationError) as error:
             if self._is_same_topic():
-                lost = error.divergent_offsets if isinstance(error, LogTruncationError) else error.args[0]
-                if not self._is_lossy:
-                    number = next(iter(lost)).partition
-                    raise LogLostError(
-                        f"Kafka at {self._settings.address} no longer has the next records of {self._topic} "
-                        f"(partition {number}, offset {self._next.get(number, 0)})."
-                    ) from error
-                logger.info("Kafka deleted unread records of %s; continuing at the oldest one.", self._topic)
-                for partition in lost:
-                    self._consumer.seek_to_beginning(partition)
-                    self._next.pop(partition.partition, None)
+                self._skip_deleted_records(error)
             return {}
         finally:
             self._polled_s = time.monotonic()
         return polled
+
+    def _skip_deleted_records(self, error: OffsetOutOfRangeError | LogTruncationError) -> None:
+        """Continue at the oldest record of each partition that the error names. Only a lossy topic may do that."""
+        partitions = error.divergent_offsets if isinstance(error, LogTruncationError) else error.args[0]
+        if not self._is_lossy:
+            number = next(iter(partitions)).partition
+            raise LogLostError(
+                f"Kafka at {self._settings.address} no longer has the next records of {self._topic} "
+                f"(partition {number}, offset {self._next.get(number, 0)})."
+            ) from error
+
+        logger.info("Kafka deleted unread records of %s; continuing at the oldest one.", self._topic)
+        for partition in partitions:
+            self._consumer.seek_to_beginning(partition)
+            self._next.pop(partition.partition, None)
 
     def _update_metadata(self) -> None:
         """Ask for the topic's leaders and its id, because the topic may have been created again."""
@@ -251,15 +285,15 @@ class KafkaTopic:
             self._reopen(self._stretch)
 
     def _is_same_topic(self) -> bool:
-        """Return whether the opened topic still exists.
+        """Return whether the opened topic still exists. If it was created again, continue at its first record.
 
-        If it was created again, continue at the new topic's first record.
-
-        **Raises** LogLostError if the topic was replaced although it must be complete.
+        Raises:
+            LogLostError: If the topic was replaced although it must be complete.
         """
         topic_id = get_topic_id(self._consumer, self._topic)
         if not topic_id or topic_id == self.topic_id:
             return True
+
         if self.topic_id:
             if not self._is_lossy:
                 raise self._build_loss()
@@ -269,7 +303,12 @@ class KafkaTopic:
         return False
 
     def require_unchanged(self) -> None:
-        """Check that this is still the topic that was opened. **Raises** LogLostError, TransientError."""
+        """Check that this is still the topic that was opened.
+
+        Raises:
+            LogLostError: If it was deleted, even if another one has its name now.
+            TransientError: If Kafka does not answer.
+        """
         with translating_errors(self._settings, f"find {self._topic}"):
             names = self._consumer.topics()  # also updates the topic's id
         if self._topic not in names or not is_same_topic(self.topic_id, get_topic_id(self._consumer, self._topic)):
@@ -283,7 +322,8 @@ class KafkaTopic:
     def _adapt_to_link(self) -> None:
         """Wait longer for smaller answers, if the one that is arriving has missed its timeout.
 
-        **Raises** FlobcError if even the longest timeout is too short. Also **raises** TransientError and UsageError.
+        Raises:
+            FlobcError: If even the longest timeout is too short.
         """
         timeout_s = self._stretch * self._settings.request_timeout_s
         if self._download.duration_s < timeout_s:
@@ -293,6 +333,7 @@ class KafkaTopic:
                 f"For {timeout_s:.0f} s, bytes of {self._topic} have arrived from Kafka at {self._settings.address}, "
                 "but no complete record; check the speed of the link, and restart the process."
             )
+
         logger.warning(
             "The link from Kafka is slow; reading %s in smaller parts, with %.0f s for each.",
             self._topic,
@@ -307,38 +348,42 @@ class KafkaTopic:
         self._consumer = _open_consumer(self._settings, download, stretch)
         self._download = download
         self._stretch = stretch
-        self._opened_s = self._heard_s = time.monotonic()
+        self._opened_s = time.monotonic()
+        self._heard_s = self._opened_s
+
         self._consumer.assign(self._partitions)
         self.seek(self._next)
+
         with contextlib.suppress(Exception):  # it may be broken, and is no longer needed
             old.close(autocommit=False, timeout_ms=_CLOSE_MS)
 
-    def _watch(self) -> None:
-        """Replace a consumer that receives nothing although the topic has unread records.
+    def _replace_stuck_consumer(self) -> None:
+        """Replace a consumer that has received nothing for two request timeouts, although there are unread records.
 
-        The consumer is replaced if records have waited for longer than two request timeouts. Some faults of the library
-        affect the whole process. So if a second consumer receives nothing either, the process must end and be
-        restarted.
-
-        **Raises** FlobcError in that case. Also **raises** TransientError and UsageError.
+        Raises:
+            FlobcError: If a second consumer receives nothing either. Some faults of the library affect the whole
+                process, so it must end and be restarted.
+            TransientError: If Kafka does not answer.
         """
         behind = {number: end for number, end in self.ends().items() if end > self._next.get(number, 0)}
         starts = self.starts() if behind else {}
         if all(end <= starts[number] for number, end in behind.items()):
             self._waiting_since_s = None
-            self._exchanges = 0
+            self._has_replaced_consumer = False
             return
+
         if self._waiting_since_s is None:
             self._waiting_since_s = time.monotonic()
         if time.monotonic() - self._waiting_since_s < 2 * self._settings.request_timeout_s:
             return
-        if self._exchanges:
+
+        if self._has_replaced_consumer:
             raise FlobcError(
                 f"This process cannot read {self._topic} from Kafka at {self._settings.address} any more. Two "
                 "consumers in a row received none of the waiting records; restart the process."
             )
         logger.warning("The waiting records of %s do not arrive; opening another consumer.", self._topic)
-        self._exchanges = 1
+        self._has_replaced_consumer = True
         self._waiting_since_s = None
         self._reopen(self._stretch)
 
@@ -354,10 +399,17 @@ class KafkaTopic:
             end = self._consumer.highwater(partition)
             if end is not None:
                 waiting += max(0, end - self._next.get(partition.partition, 0))
-        return waiting, max(0.0, time.time() - self._newest_ms / 1000) if waiting and self._newest_ms else 0.0
+
+        if not waiting or not self._newest_ms:
+            return waiting, 0.0
+        return waiting, max(0.0, time.time() - self._newest_ms / 1000)
 
     def seek(self, positions: Mapping[int, int]) -> None:
-        """Continue reading at these offsets (see ``Topic.seek``). **Raises** DataError for a missing partition."""
+        """Continue reading at these offsets (see ``Topic.seek``).
+
+        Raises:
+            DataError: If a partition does not exist, or an offset is negative.
+        """
         for number, offset in positions.items():
             if not 0 <= number < self.partitions or offset < 0:
                 raise DataError(
@@ -365,6 +417,7 @@ class KafkaTopic:
                     f"{self.partitions} partitions, and offsets start at 0. Use positions that were taken "
                     "in this topic."
                 )
+
         self._next = dict(positions)
         for partition in self._partitions:
             if partition.partition in positions:
@@ -373,13 +426,18 @@ class KafkaTopic:
                 self._consumer.seek_to_beginning(partition)
 
     def ends(self) -> dict[int, int]:
-        """Return the offset after the last record, by partition. **Raises** TransientError, UsageError."""
+        """Return the offset after the last record, by partition.
+
+        Raises:
+            TransientError: If Kafka does not answer, or a partition has no leader.
+            UsageError: If access is refused.
+        """
         ends = self._ask_for_offsets(self._consumer.end_offsets, f"read the end of {self._topic}")
         self._heard_s = time.monotonic()
         return ends
 
     def starts(self) -> dict[int, int]:
-        """Return the offset of the oldest available record, by partition. **Raises** TransientError, UsageError."""
+        """Return the offset of the oldest available record, by partition. It fails like ``ends``."""
         return self._ask_for_offsets(self._consumer.beginning_offsets, f"read the beginning of {self._topic}")
 
     def _ask_for_offsets(self, ask: Callable[..., Mapping[TopicPartition, int]], what: str) -> dict[int, int]:
@@ -412,8 +470,10 @@ class KafkaTopic:
     def _list_partitions(self) -> list[TopicPartition]:
         with translating_errors(self._settings, f"find {self._topic}"):
             partitions: set[int] | None = self._consumer.partitions_for_topic(self._topic)
+
             if not partitions:
                 refuse_other_prefix(self._settings, self._name, self._consumer.topics())
+
         if not partitions:
             raise TransientError(
                 f"Kafka at {self._settings.address} has no topic {self._topic} yet. The first validator creates it "
@@ -424,13 +484,23 @@ class KafkaTopic:
 
 
 def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[float, bytes]]:
-    """Return the last ``count`` records of a topic with one partition, oldest first.
+    """Return the last records of a topic with one partition, oldest first.
 
-    Each comes with the time at which the broker appended it, in seconds since 1970. **Raises** TransientError.
+    Args:
+        settings: How to connect, and the prefix of the topic's name.
+        name: The topic's name without the prefix.
+        count: The most records to go back.
+
+    Returns:
+        For each record, the time at which the broker appended it, in seconds since 1970, and its value.
+
+    Raises:
+        TransientError: If Kafka does not answer.
     """
     name = settings.get_topic(name)
     partition = TopicPartition(name, 0)
     timeout_ms = to_ms(settings.request_timeout_s)
+
     with (
         contextlib.closing(_open_consumer(settings, DownloadProgress())) as consumer,
         translating_errors(settings, f"read {name}"),
@@ -439,6 +509,7 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
         end = consumer.end_offsets([partition], timeout_ms)[partition]
         position = max(end - count, consumer.beginning_offsets([partition], timeout_ms)[partition])
         consumer.seek(partition, position)
+
         newest: list[tuple[float, bytes]] = []
         while position < end:
             records = consumer.poll(timeout_ms).get(partition)

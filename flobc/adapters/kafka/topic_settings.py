@@ -26,7 +26,7 @@ _LARGER_SEGMENTS_BYTES = (4 * SEGMENT_BYTES, 8 * SEGMENT_BYTES)
 _LONGER_MS = (3_600_000, 4 * 3_600_000, 24 * 3_600_000)
 """For policies that demand an hour, four hours or a day. The defaults are a week."""
 _IN_SYNC = "min.insync.replicas"
-_STATED = (
+_SMALL_REQUESTS = (
     (),
     (_IN_SYNC,),
     ("retention.ms",),
@@ -42,11 +42,14 @@ _LIMITED = {"retention.ms": str(_LONGER_MS[-1]), "retention.bytes": str(1 << 30)
 
 @dataclass(frozen=True)
 class Setting:
-    """A setting of a topic, and the values to ask for, the best one first.
+    """A setting of a topic.
 
-    - ``is_required``: whether the chain cannot work with another value.
-    - ``is_minimum``: whether any larger number than the first value is good too.
-    - ``risk``: what can happen with another value, if that is more than a fuller disk.
+    Attributes:
+        name: Kafka's name for it.
+        values: The values to ask for, the best one first.
+        is_required: Whether the chain cannot work with another value.
+        is_minimum: Whether any larger number than the first value is good too.
+        risk: What can happen with another value, if that is more than a fuller disk.
     """
 
     name: str
@@ -57,8 +60,10 @@ class Setting:
 
     def is_met_by(self, actual: str) -> bool:
         """Return whether a topic's value is good."""
-        if actual in self.values or not self.is_minimum:
-            return actual in self.values
+        if actual in self.values:
+            return True
+        if not self.is_minimum:
+            return False
         return actual == _UNLIMITED or (self.values[0] != _UNLIMITED and int(actual) >= int(self.values[0]))
 
     def describe_expected(self) -> str:
@@ -70,12 +75,13 @@ class Setting:
 
 def list_settings(retention_s: float | None) -> list[Setting]:
     """Return the settings of a topic that keeps records for at least ``retention_s``, or forever if it is None."""
+    retention = _list_permanent_settings() if retention_s is None else _list_expiring_settings(to_ms(retention_s))
+    message_bytes = str(MAX_RECORD_BYTES + RECORD_OVERHEAD_BYTES)
+
     return [
         Setting("cleanup.policy", ("delete",), is_required=True),
-        *(_list_permanent_settings() if retention_s is None else _list_expiring_settings(to_ms(retention_s))),
-        Setting(
-            "max.message.bytes", (str(MAX_RECORD_BYTES + RECORD_OVERHEAD_BYTES),), is_required=True, is_minimum=True
-        ),
+        *retention,
+        Setting("max.message.bytes", (message_bytes,), is_required=True, is_minimum=True),
         # Readers never decompress a record (``patches.py``), so the broker must not compress ours. If it decompresses
         # those of other programs, they arrive too.
         Setting("compression.type", ("uncompressed", "producer"), is_required=True),
@@ -103,7 +109,8 @@ def _list_permanent_settings() -> list[Setting]:
 
 
 def _list_expiring_settings(retention_ms: int) -> list[Setting]:
-    times = tuple(map(str, (retention_ms, *(each for each in _LONGER_MS if each > retention_ms))))
+    longer_ms = [time_ms for time_ms in _LONGER_MS if time_ms > retention_ms]
+    times = tuple(map(str, [retention_ms, *longer_ms]))
     return [
         Setting("retention.ms", times, is_required=True, is_minimum=True),
         Setting("retention.bytes", (_UNLIMITED,), risk="Kafka may delete records before all nodes have read them"),
@@ -153,48 +160,62 @@ class Offer:
         A retention that the answer does not tell counts as no good, because records would vanish without an error.
         """
         unmet = list_unmet(self.refused, self.answer.configs)
-        untold = _LIMITED.keys() - self.answer.configs.keys()
-        return [each for each in self.refused if each.is_required and (each in unmet or each.name in untold)]
+        unknown = _LIMITED.keys() - self.answer.configs.keys()
+        return [each for each in self.refused if each.is_required and (each in unmet or each.name in unknown)]
 
 
 def negotiate(
     try_out: Callable[[NewTopic], Answer], partitions: Sequence[int], copies: int, settings: Sequence[Setting]
 ) -> Offer:
-    """Return the best request that ``try_out`` accepts. If there is none, the offer's answer has a refusal.
+    """Return the best request that a broker accepts. If there is none, the offer's answer has a refusal.
 
-    ``partitions`` are the acceptable numbers, the best one first.
+    Args:
+        try_out: Returns the broker's answer to a request, without creating the topic.
+        partitions: The acceptable numbers of partitions, the best one first.
+        copies: The best number of copies. The broker's default is acceptable too.
+        settings: What to ask for, except ``min.insync.replicas``, which follows from the copies.
     """
-    best = NewTopic(partitions[0], copies, _choose_best([*settings, _build_in_sync(copies)]))
-    if (answer := try_out(best)).refusal is None:
+    wanted = [*settings, _build_in_sync(copies)]
+    best = NewTopic(partitions[0], copies, _choose_best(wanted))
+    answer = try_out(best)
+    if answer.refusal is None:
         return Offer(best, answer)
+
     reasons = []
-    small = _list_small_configs([*settings, _build_in_sync(copies)])
-    for count, choice, configs in product(partitions, (copies, BROKERS_CHOICE), small):
-        request = NewTopic(count, choice, configs)
-        if (answer := try_out(request)).refusal is None:
+    for count, copy_count, configs in product(partitions, (copies, BROKERS_CHOICE), _list_small_configs(wanted)):
+        request = NewTopic(count, copy_count, configs)
+        answer = try_out(request)
+        if answer.refusal is None:
             return _add_settings(try_out, Offer(request, answer), [*settings, _build_in_sync(answer.copies)])
-        if (count, choice) == (best.partitions, best.copies):
+        if (count, copy_count) == (best.partitions, best.copies):
             reasons.append(answer.refusal)
+
     return Offer(best, Answer("; ".join(dict.fromkeys(reasons))))
 
 
 def _list_small_configs(settings: Sequence[Setting]) -> list[dict[str, str]]:
-    """Return each group of ``_STATED`` with the best values, then with the second best ones, and so on."""
-    ranks = range(max(len(each.values) for each in settings))
-    choices = [{each.name: each.values[: rank + 1][-1] for each in settings} for rank in ranks]
+    """Return each group of ``_SMALL_REQUESTS`` with the best values, then with the second best ones, and so on."""
+    choices = []
+    for rank in range(max(len(each.values) for each in settings)):
+        choices.append({each.name: each.values[min(rank, len(each.values) - 1)] for each in settings})
+    choices.append(choices[-1] | _LIMITED)
+
     small: list[dict[str, str]] = []
-    for values, names in product([*choices, choices[-1] | _LIMITED], _STATED):
-        if (configs := {name: values[name] for name in names if name in values}) not in small:
+    for values, names in product(choices, _SMALL_REQUESTS):
+        configs = {name: values[name] for name in names if name in values}
+        if configs not in small:
             small.append(configs)
     return small
 
 
 def _add_settings(try_out: Callable[[NewTopic], Answer], offer: Offer, settings: Iterable[Setting]) -> Offer:
+    """Add each setting to an accepted request, with the best value that the broker accepts, or record its refusal."""
     for setting in settings:
         reason = None
         for value in setting.values:
             request = replace(offer.request, configs={**offer.request.configs, setting.name: value})
-            if (answer := try_out(request)).refusal is None:
+            answer = try_out(request)
+            if answer.refusal is None:
                 offer = Offer(request, answer, offer.refused)
                 break
             reason = reason or answer.refusal
