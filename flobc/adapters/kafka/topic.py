@@ -470,7 +470,6 @@ class KafkaTopic:
     def _list_partitions(self) -> list[TopicPartition]:
         with translating_errors(self._settings, f"find {self._topic}"):
             partitions: set[int] | None = self._consumer.partitions_for_topic(self._topic)
-
             if not partitions:
                 refuse_other_prefix(self._settings, self._name, self._consumer.topics())
 

@@ -32,7 +32,7 @@ COMPONENT = "app.kubernetes.io/component"
 RELEASE_RIGHTS = "`flobc docs kubernetes`"
 LOAD_RIGHTS = "`flobc docs load-tests`"
 SITE_RIGHTS = "`flobc docs sites-on-kubernetes`"
-_PASSING = (409, 429, 500, 502, 503, 504)
+_TRANSIENT = (409, 429, 500, 502, 503, 504)
 _OWN_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _HANDSHAKE = re.compile(r"Handshake status (\d+) (\w+)")
 
@@ -57,7 +57,14 @@ class Cluster:
 def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluster:
     """Return the cluster that ``kubectl`` would use, or the one in which this process runs.
 
-    The first request opens the connection. **Raises** UsageError when there is no valid configuration.
+    The first request opens the connection.
+
+    Args:
+        kubeconfig: The path of a kubeconfig, or None for the one that KUBECONFIG or the home directory has.
+        context: A context in it, or None for its current one.
+
+    Raises:
+        UsageError: If there is no valid configuration.
     """
     try:
         settings, namespace = _load(kubeconfig, context)
@@ -66,6 +73,7 @@ def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluste
             f"There is no valid configuration for a cluster ({' '.join(str(error).split())}); give --kubeconfig FILE "
             "or set KUBECONFIG."
         ) from error
+
     settings.retries = 1  # callers retry themselves
     settings.safe_chars_for_path_param = "/"  # keep slashes in proxied paths instead of %2F
     api = client.ApiClient(settings)
@@ -73,6 +81,7 @@ def connect(kubeconfig: str | None = None, context: str | None = None) -> Cluste
 
 
 def _load(kubeconfig: str | None, context: str | None) -> tuple[client.Configuration, str]:
+    """Return the client's settings and the default namespace."""
     settings = client.Configuration()
     try:
         config.load_kube_config(kubeconfig, context, client_configuration=settings)
@@ -81,24 +90,33 @@ def _load(kubeconfig: str | None, context: str | None) -> tuple[client.Configura
             raise
         config.load_incluster_config(client_configuration=settings)
         return settings, _OWN_NAMESPACE.read_text().strip()
+
     contexts, current = config.list_kube_config_contexts(kubeconfig)
-    chosen: Any = next((each for each in contexts if each["name"] == context), current)
+    chosen: Any = next((named for named in contexts if named["name"] == context), current)
     return settings, chosen["context"].get("namespace") or "default"
 
 
 @contextmanager
 def translating_errors(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
-    """Translate the API's errors. ``rights`` is the page that lists the required rights.
+    """Context manager: translate the API's errors.
 
-    **Raises** TransientError when a retry may help, otherwise UsageError.
+    Args:
+        what: The action, as it would follow "could not".
+        rights: The page that lists the required rights.
+
+    Raises:
+        TransientError: If a retry may help.
+        UsageError: If the cluster refuses the request.
     """
     try:
         yield
     except ApiException as error:
         status, reason = _read_status(error)
-        if status in _PASSING or not status:
+        if status in _TRANSIENT or not status:
             raise TransientError(f"The cluster could not {what} ({reason}); try again later.", RETRY_S) from error
-        if objection := _find_objection(error):
+
+        objection = _find_objection(error)
+        if objection:
             raise UsageError(f"The cluster refused to {what} ({objection}); ask its operators.") from error
         if status in (401, 403):
             raise UsageError(
@@ -114,7 +132,8 @@ def translating_errors(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
 
 def _read_status(error: ApiException) -> tuple[int, str]:
     """Return the HTTP status as a number and in words. For a websocket, the library has it only in its message."""
-    if not error.status and (handshake := _HANDSHAKE.match(error.reason or "")):
+    handshake = _HANDSHAKE.match(error.reason or "")
+    if handshake and not error.status:
         return int(handshake[1]), f"{handshake[1]} {handshake[2]}"
     return error.status or 0, f"{error.status} {error.reason}"
 
@@ -137,21 +156,29 @@ _CONNECT = re.compile(r"CONNECT (?P<pod>[\w-]+)[\w.-]*:(?P<port>\d{1,5}) HTTP/1\
 class PodForward:
     """Forwards a local port to a ready pod of a role, as ``kubectl port-forward`` does; use it as a context manager.
 
-    It selects a pod for each connection, so clients can reconnect after a pod was replaced. With ``index``, it
-    selects only the pod at that position in a StatefulSet, which need not be ready yet.
+    It selects a pod for each connection, so clients can reconnect after a pod was replaced.
+
+    Args:
+        cluster: The cluster of the release.
+        namespace: The namespace of the release.
+        release: The name of the Helm release.
+        role: The component label of the pods, such as "ledger".
+        port: The port in the pod.
+        index: Selects only the pod at this position in a StatefulSet, which need not be ready yet.
     """
 
     def __init__(
         self, cluster: Cluster, namespace: str, release: str, role: str, port: int, index: int | None = None
     ) -> None:
-        self._index = index
-        self._pod: str | None = None
         self._cluster = cluster
         self._namespace = namespace
         self._release = release
         self._role = role
         self._port = port
+        self._index = index
         self._rights = SITE_RIGHTS if role == "site" else RELEASE_RIGHTS
+        self._pod: str | None = None
+
         self._listener = socket.create_server((_HOST, 0))
         self._listener.settimeout(_POLL_S)
         self._stopped = threading.Event()
@@ -181,33 +208,35 @@ class PodForward:
     def _accept(self) -> None:
         while not self._stopped.is_set():
             try:
-                near, _ = self._listener.accept()
+                local, _ = self._listener.accept()
             except TimeoutError:
                 continue
             if self._stopped.is_set():
-                near.close()
+                local.close()
                 return
-            # An answer comes in several pieces. Nagle's algorithm would hold each back for a delayed ACK, up to 40 ms.
-            near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=self._carry, args=(near,), daemon=True).start()
 
-    def _carry(self, near: socket.socket) -> None:
+            # An answer comes in several pieces. Nagle's algorithm would hold each back for a delayed ACK, up to 40 ms.
+            local.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=self._forward, args=(local,), daemon=True).start()
+
+    def _forward(self, local: socket.socket) -> None:
         """Copy bytes in both directions until one side closes. Without a ready pod, close the client's connection."""
-        with near, contextlib.suppress(FlobcError, OSError), self._connect(self._select_pod(near)) as far:
-            _pass_both_ways(near, far, self._stopped)
+        with local, contextlib.suppress(FlobcError, OSError), self._connect(self._select_pod(local)) as remote:
+            _copy_both_ways(local, remote, self._stopped)
 
     @contextmanager
     def _connect(self, pod: str) -> Iterator[socket.socket]:
         with translating_errors(f"forward a port of the pod {pod}", self._rights):
             request = self._cluster.copy_core().connect_get_namespaced_pod_portforward
             forward = portforward(request, pod, self._namespace, ports=str(self._port))
+
         with contextlib.closing(forward):
             try:
                 yield forward.socket(self._port)
             finally:
                 _drain(forward.socket(self._port))
 
-    def _select_pod(self, near: socket.socket) -> str:
+    def _select_pod(self, local: socket.socket) -> str:
         if self._index is None:
             return self._list_ready()[0]
         # A StatefulSet's pod keeps its name, and listing the pods costs more than the request that follows.
@@ -224,6 +253,7 @@ class PodForward:
         if self._index is not None:  # the first ordinal need not be 0
             pods.sort(key=lambda pod: (len(pod.metadata.name), pod.metadata.name))
             pods = pods[self._index : self._index + 1]
+
         ready = [pod.metadata.name for pod in pods if is_ready(pod)]
         if not ready:
             doctor = f"flobc doctor --release {self._release} -n {self._namespace}"
@@ -237,17 +267,22 @@ class PodProxy(PodForward):
     Kafka's clients need it: brokers send them to names that only the cluster can resolve.
     """
 
-    def _select_pod(self, near: socket.socket) -> str:
-        near.settimeout(TIMEOUT_S)
+    def _select_pod(self, local: socket.socket) -> str:
+        local.settimeout(TIMEOUT_S)
         request = b""
-        while not request.endswith(b"\r\n\r\n") and (piece := near.recv(_PIECE_BYTES - len(request))):
+        while not request.endswith(b"\r\n\r\n"):
+            piece = local.recv(_PIECE_BYTES - len(request))
+            if not piece:
+                break
             request += piece
-        near.settimeout(None)
+        local.settimeout(None)
+
         match = _CONNECT.match(request.decode(errors="replace"))
         if match is None or int(match["port"]) != self._port or match["pod"] not in self._list_ready():
-            near.sendall(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
+            local.sendall(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
             raise TransientError(f"The request names no ready {self._role} of release {self._release}.", _POLL_S)
-        near.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+
+        local.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
         return match["pod"]
 
 
@@ -258,21 +293,21 @@ def is_ready(pod: Any) -> bool:
     return not is_leaving and any(each.type == "Ready" and each.status == "True" for each in conditions)
 
 
-def _drain(far: socket.socket) -> None:
+def _drain(remote: socket.socket) -> None:
     """Let the library's thread close its end first. It prints a traceback if ours is closed with unread bytes."""
-    far.settimeout(_POLL_S)
+    remote.settimeout(_POLL_S)
     with contextlib.suppress(OSError):
-        far.shutdown(socket.SHUT_WR)
-        while far.recv(_PIECE_BYTES):
+        remote.shutdown(socket.SHUT_WR)
+        while remote.recv(_PIECE_BYTES):
             pass
 
 
-def _pass_both_ways(near: socket.socket, far: socket.socket, stopped: threading.Event) -> None:
-    others = {near: far, far: near}
+def _copy_both_ways(local: socket.socket, remote: socket.socket, stopped: threading.Event) -> None:
+    others = {local: remote, remote: local}
     while not stopped.is_set():
         readable, _, _ = select.select(list(others), [], [], _POLL_S)
-        for each in readable:
-            data = each.recv(_PIECE_BYTES)
+        for source in readable:
+            data = source.recv(_PIECE_BYTES)
             if not data:
                 return
-            others[each].sendall(data)
+            others[source].sendall(data)

@@ -18,11 +18,15 @@ def describe_problem(pod: Any, phase_age_s: float, exits: Mapping[int, str] | No
     """
     if pod.metadata.deletion_timestamp is not None and pod.status.phase != "Failed":
         return None
+
     problem = next(_list_problems(pod.status, exits or {}), None)
     if problem is None and pod.status.phase == "Pending" and phase_age_s >= _SLOW_START_S:
         # Only events tell a large image from a volume that cannot be mounted.
         problem = "has not started yet; kubectl describe shows whether it waits for its image or a volume"
-    return problem and f"the pod {pod.metadata.name} {' '.join(problem.split()).rstrip('.')}"
+
+    if not problem:
+        return problem
+    return f"the pod {pod.metadata.name} {' '.join(problem.split()).rstrip('.')}"
 
 
 def _list_problems(status: Any, exits: Mapping[int, str]) -> Iterator[str]:
@@ -31,10 +35,13 @@ def _list_problems(status: Any, exits: Mapping[int, str]) -> Iterator[str]:
     for condition in status.conditions or ():
         if condition.type == "PodScheduled" and condition.status == "False":
             yield f"cannot be scheduled: {condition.message}"
-    for container in (*(status.container_statuses or ()), *(status.init_container_statuses or ())):
+
+    containers = (status.container_statuses or []) + (status.init_container_statuses or [])
+    for container in containers:
         waiting = container.state.waiting
         is_restarting = waiting is not None and waiting.reason == _RESTARTING
         ended = (container.last_state if is_restarting else container.state).terminated
+
         if ended is not None and ended.reason == "OOMKilled":
             yield f"ran out of memory in {container.name} (OOMKilled); raise its limit in the release's Helm values"
         elif ended is not None and ended.exit_code:

@@ -41,6 +41,10 @@ class Workload:
     """A StatefulSet or Deployment.
 
     Attributes:
+        name: Its name in the namespace.
+        role: Its component label, such as "trainer".
+        wanted: The desired number of pods.
+        ready: The number of ready pods.
         environment: The literal variables of its main container.
         config_maps: The ConfigMap of each volume that is one, by the volume's name.
         claims: The names of the volumes of which each pod has its own.
@@ -94,7 +98,15 @@ class Output:
 
 @dataclass(frozen=True)
 class Release:
-    """A release in a namespace. All members **raise** UsageError or TransientError if the cluster refuses or fails."""
+    """A Helm release in a namespace.
+
+    Every request raises UsageError if the cluster refuses it, and TransientError if the cluster fails.
+
+    Attributes:
+        cluster: The connection to the API.
+        namespace: The namespace of the release's objects.
+        name: The release's name, which its objects have as their instance label.
+    """
 
     cluster: Cluster
     namespace: str
@@ -105,7 +117,11 @@ class Release:
 
     @cached_property
     def is_site(self) -> bool:
-        """Whether it is a release of the site's chart. **Raises** UsageError if it does not exist."""
+        """Whether it is a release of the site chart.
+
+        Raises:
+            UsageError: If the release does not exist.
+        """
         objects = self._list("pods", self.cluster.core.list_namespaced_pod)
         if not objects:  # a quota may keep all pods out
             with suppress(UsageError):  # a site's stewards may list only pods
@@ -121,8 +137,15 @@ class Release:
     def describe_experiment(self) -> dict[str, str]:
         """Return the attack or slowdown of each pod that has one, by the pod's name."""
         by_set = {each.name: each.experiment for each in self.list_workloads() if each.experiment}
-        pods = self.list_pods() if by_set else []
-        return {pod.name: by_set[owner] for pod in pods if (owner := pod.name.rpartition("-")[0]) in by_set}
+        if not by_set:
+            return {}
+
+        by_pod = {}
+        for pod in self.list_pods():
+            stateful_set = pod.name.rpartition("-")[0]
+            if stateful_set in by_set:
+                by_pod[pod.name] = by_set[stateful_set]
+        return by_pod
 
     def read_config_map(self, name: str) -> ConfigMap:
         """Return a ConfigMap of the release's namespace."""
@@ -140,18 +163,24 @@ class Release:
             events = self.cluster.core.list_namespaced_event(
                 self.namespace, field_selector="reason=FailedCreate", _request_timeout=TIMEOUT_S
             ).items
-        # A Deployment's events are those of its ReplicaSets, whose names have one more part.
-        own = [
-            event
-            for event in events
-            if workload.name in (event.involved_object.name, event.involved_object.name.rpartition("-")[0])
-        ]
+
+        own = []
+        for event in events:
+            subject = event.involved_object.name
+            # A Deployment's events are those of its ReplicaSets, whose names have one more part.
+            if workload.name in (subject, subject.rpartition("-")[0]):
+                own.append(event)
+
         newest = max(own, key=lambda event: event.last_timestamp or event.metadata.creation_timestamp, default=None)
         return None if newest is None else " ".join(newest.message.split())
 
     @cached_property
     def ledgers(self) -> Workload:
-        """The Deployment of the ledgers. **Raises** UsageError if there is none."""
+        """The Deployment of the ledgers.
+
+        Raises:
+            UsageError: If the release has none.
+        """
         for workload in self.list_workloads():
             if workload.role == "ledger":
                 return workload
@@ -174,7 +203,16 @@ class Release:
         return PodProxy(self.cluster, self.namespace, self.name, "kafka", KAFKA_PORT)
 
     def run(self, pod: Pod, command: Sequence[str], timeout_s: float) -> Output:
-        """Run a command in a pod's main container, as ``kubectl exec`` does. Thread-safe."""
+        """Run a command in a pod's main container, as ``kubectl exec`` does. Thread-safe.
+
+        Args:
+            pod: A running pod of this release.
+            command: The program and its arguments. No shell reads them.
+            timeout_s: How long the command may take.
+
+        Raises:
+            TransientError: If the command does not start, or does not end in time.
+        """
         with translating_errors(f"run a command in the pod {pod.name}", RELEASE_RIGHTS):
             session = stream(
                 self.cluster.copy_core().connect_get_namespaced_pod_exec,
@@ -186,6 +224,7 @@ class Release:
                 stderr=True,
                 _preload_content=False,
             )
+
             try:
                 session.run_forever(timeout_s)
                 if session.is_open():
@@ -211,10 +250,10 @@ def _read_workload(workload: Any) -> Workload:
     pod = workload.spec.template.spec
     claims = getattr(workload.spec, "volume_claim_templates", None) or ()  # a Deployment has none
     return Workload(
-        workload.metadata.name,
-        workload.metadata.labels[COMPONENT],
-        workload.spec.replicas,
-        workload.status.ready_replicas or 0,
+        name=workload.metadata.name,
+        role=workload.metadata.labels[COMPONENT],
+        wanted=workload.spec.replicas,
+        ready=workload.status.ready_replicas or 0,
         environment={item.name: item.value for item in pod.containers[0].env or () if item.value},
         config_maps={volume.name: volume.config_map.name for volume in pod.volumes or () if volume.config_map},
         claims=tuple(claim.metadata.name for claim in claims),
@@ -227,9 +266,9 @@ def _read_pod(pod: Any) -> Pod:
     created = pod.metadata.creation_timestamp
     containers = pod.status.container_statuses or ()
     return Pod(
-        pod.metadata.name,
-        pod.metadata.labels.get(COMPONENT, ""),
-        any(container.state.running is not None for container in containers),
-        is_ready(pod),
-        describe_problem(pod, time.time() - created.timestamp()),
+        name=pod.metadata.name,
+        role=pod.metadata.labels.get(COMPONENT, ""),
+        is_running=any(container.state.running is not None for container in containers),
+        is_ready=is_ready(pod),
+        problem=describe_problem(pod, time.time() - created.timestamp()),
     )

@@ -25,8 +25,15 @@ _NO_GROUP = "default"
 class KubernetesScaler:
     """Scales a release's trainers through ``/scale``, as ``kubectl scale`` does, unless an autoscaler manages them.
 
-    Another number of validators is a change of the chain, which needs ``helm``. The chart's labels identify the
-    StatefulSet of each role. Numbers of trainers include those of ``trainers.groups``, which keep their size.
+    The chart's labels identify the StatefulSet of each role. Numbers of trainers include those of ``trainers.groups``,
+    which keep their size. Every method raises UsageError if the release does not exist or the cluster refuses a request,
+    and TransientError if the cluster fails.
+
+    Args:
+        cluster: The cluster of the release.
+        namespace: The namespace of the release.
+        release: The name of the Helm release.
+        helm: Upgrades the release. Another number of validators needs this, because it is a change of the chain.
     """
 
     def __init__(self, cluster: Cluster, namespace: str, release: str, helm: HelmRelease | None = None) -> None:
@@ -36,17 +43,18 @@ class KubernetesScaler:
         self._release = release
 
     def get_replicas(self, role: ScaledRole) -> int:
-        """Return the desired number of nodes. **Raises** UsageError when the release does not exist."""
+        """Return the desired number of nodes."""
         return self._find(role).nodes
 
     def count_nodes_per_pod(self, role: ScaledRole) -> int:
-        """Return how many nodes each pod runs. **Raises** UsageError when the release does not exist."""
+        """Return how many nodes each pod runs."""
         return self._find(role).nodes_per_pod
 
     def validate_replicas(self, role: ScaledRole, replicas: int) -> None:
-        """Check that this number of nodes is possible, and that no autoscaler would change it again.
+        """Check that this number of nodes is possible.
 
-        **Raises** UsageError.
+        Raises:
+            UsageError: If it does not fit the groups, the pods or the chain, or an autoscaler would change it again.
         """
         if replicas < 0:
             raise UsageError(f"The number of {role}s cannot be {replicas}; give 0 or more.")
@@ -55,23 +63,25 @@ class KubernetesScaler:
             return
 
         name = found.scaled.metadata.name
-        together = found.nodes_per_pod
-        if replicas < found.group_pods * together:
+        per_pod = found.nodes_per_pod
+        if replicas < found.group_pods * per_pod:
             raise UsageError(
-                f"The groups of release {self._release} have {found.group_pods * together} {role}s, so {replicas} are "
+                f"The groups of release {self._release} have {found.group_pods * per_pod} {role}s, so {replicas} are "
                 "not possible; change trainers.groups with helm upgrade."
             )
-        if replicas % together:
+        if replicas % per_pod:
             raise UsageError(
-                f"Each pod of {name} runs {together} {role}s (trainers.perPod), so {replicas} are not possible; give a "
-                f"multiple of {together}."
+                f"Each pod of {name} runs {per_pod} {role}s (trainers.perPod), so {replicas} are not possible; give a "
+                f"multiple of {per_pod}."
             )
+
         autoscaler = self._find_autoscaler(name)
         if autoscaler is not None:
             raise UsageError(
                 f"The autoscaler {autoscaler} in {self._namespace} manages {name} and would undo this; delete it first "
                 f"(kubectl -n {self._namespace} delete hpa {autoscaler}), or change its minReplicas and maxReplicas."
             )
+
         if role == "validator":
             if not 1 <= replicas <= MAX_VALIDATORS:
                 raise UsageError(f"A chain cannot have {replicas} validators; give 1 to {MAX_VALIDATORS}.")
@@ -88,7 +98,8 @@ class KubernetesScaler:
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
         """Patch the scale of the trainers, or upgrade the release until the chain has these validators.
 
-        **Raises** UsageError, TransientError.
+        Raises:
+            UsageError: If ``validate_replicas`` refuses the number, or Helm fails.
         """
         self.validate_replicas(role, replicas)
         found = self._find(role)
@@ -106,12 +117,16 @@ class KubernetesScaler:
             )
 
     def set_chain_options(self, options: Sequence[str], validators: int) -> None:
-        """Upgrade the release until the chain has these ``chain.options`` and validators. **Raises** UsageError."""
+        """Upgrade the release until the chain has these ``chain.options`` and validators.
+
+        Raises:
+            UsageError: If the scaler has no chart, or Helm fails.
+        """
         trainers = self._find("trainer").pods
         self._require_helm().set_counts(trainers, validators, "--set-json", f"chain.options={json.dumps(options)}")
 
     def is_ready(self, role: ScaledRole) -> bool:
-        """Return whether exactly the desired pods exist and all are ready. **Raises** TransientError."""
+        """Return whether exactly the desired pods exist and all are ready."""
         found = self._find(role)
         return all(_is_ready(workload) for workload in (found.scaled, *found.groups))
 
@@ -129,26 +144,29 @@ class KubernetesScaler:
             )
 
         groups = [each for each in listed if each.metadata.labels.get(GROUP, _NO_GROUP) != _NO_GROUP]
-        listed = [each for each in listed if each not in groups]
-        if len(listed) != 1:
+        scaled = [each for each in listed if each not in groups]
+        if not scaled:
             raise UsageError(
                 f"There is no release {self._release} with {role}s in namespace {self._namespace}; see: helm list "
                 f"--namespace {self._namespace}"
-                if not listed
-                else f"Release {self._release} has {len(listed)} StatefulSets of {role}s in namespace "
+            )
+        if len(scaled) > 1:
+            raise UsageError(
+                f"Release {self._release} has {len(scaled)} StatefulSets of {role}s in namespace "
                 f"{self._namespace}, but needs exactly one; do two installations have the same name?"
             )
-        return _StatefulSets(listed[0], groups)
+        return _StatefulSets(scaled[0], groups)
 
     def _find_autoscaler(self, name: str) -> str | None:
         with translating_errors(f"list the autoscalers of {self._namespace}"):
             listed = self._cluster.autoscaling.list_namespaced_horizontal_pod_autoscaler(
                 self._namespace, _request_timeout=TIMEOUT_S
             ).items
-        for each in listed:
-            target = each.spec.scale_target_ref
+
+        for autoscaler in listed:
+            target = autoscaler.spec.scale_target_ref
             if (target.kind, target.name) == ("StatefulSet", name):
-                return str(each.metadata.name)
+                return str(autoscaler.metadata.name)
         return None
 
 
@@ -180,8 +198,8 @@ class _StatefulSets:
 def _is_ready(workload: Any) -> bool:
     status = workload.status
     wanted = workload.spec.replicas
-    seen = (status.observed_generation or 0) >= (workload.metadata.generation or 0)
-    return bool(seen and (status.replicas or 0) == wanted and (status.ready_replicas or 0) == wanted)
+    is_status_current = (status.observed_generation or 0) >= (workload.metadata.generation or 0)
+    return bool(is_status_current and (status.replicas or 0) == wanted and (status.ready_replicas or 0) == wanted)
 
 
 _NANO = 1e-9
@@ -193,6 +211,11 @@ class PodMeter:
     No metrics server is needed. The user needs the right to read ``nodes/proxy``; without this right, readings are
     empty. Kubelets update the counters only every few seconds. So a reading's ``at_s`` is the average time of these
     updates.
+
+    Args:
+        cluster: The cluster of the release.
+        namespace: The namespace of the release.
+        release: The name of the Helm release whose pods are measured.
     """
 
     def __init__(self, cluster: Cluster, namespace: str, release: str) -> None:
@@ -201,26 +224,34 @@ class PodMeter:
         self._release = release
 
     def read(self) -> Usage:
-        """Return the CPU seconds that pods and nodes have used so far. **Raises** TransientError."""
+        """Return the CPU seconds that pods and nodes have used so far.
+
+        Raises:
+            TransientError: If the cluster or a kubelet fails.
+        """
         roles, nodes = self._list_pods()
+
         cpu_s: dict[str, float] = defaultdict(float)
         machine_s: dict[str, float] = {}
         cores: dict[str, int] = {}
         taken_s = []
+
         for node in sorted(nodes):
             try:
                 summary = self._read_summary(node)
                 cores[node] = self._read_cores(node)
-            except UsageError:
+            except UsageError:  # this user may not read nodes
                 return Usage(0.0, {}, {}, {})
+
             machine_s[node] = _get_seconds(summary["node"])
             taken_s.append(datetime.fromisoformat(summary["node"]["cpu"]["time"]).timestamp())
             for pod in summary.get("pods", ()):
                 reference = pod["podRef"]
-                role = roles.get(reference["name"]) if reference["namespace"] == self._namespace else None
-                if role is not None:
-                    cpu_s[role] += _get_seconds(pod)
-        return Usage(statistics.fmean(taken_s) if taken_s else 0.0, dict(cpu_s), machine_s, cores)
+                if reference["namespace"] == self._namespace and reference["name"] in roles:
+                    cpu_s[roles[reference["name"]]] += _get_seconds(pod)
+
+        at_s = statistics.fmean(taken_s) if taken_s else 0.0
+        return Usage(at_s, dict(cpu_s), machine_s, cores)
 
     def _list_pods(self) -> tuple[dict[str, str], set[str]]:
         """Return the role of each pod of the release, by the pod's name, and the nodes on which these pods run."""
@@ -228,17 +259,18 @@ class PodMeter:
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace, label_selector=f"{INSTANCE}={self._release}", _request_timeout=TIMEOUT_S
             ).items
+
         placed = [pod for pod in pods if pod.spec.node_name]
-        return (
-            {pod.metadata.name: pod.metadata.labels.get(COMPONENT, "other") for pod in placed},
-            {pod.spec.node_name for pod in placed},
-        )
+        roles = {pod.metadata.name: pod.metadata.labels.get(COMPONENT, "other") for pod in placed}
+        nodes = {pod.spec.node_name for pod in placed}
+        return roles, nodes
 
     def _read_summary(self, node: str) -> dict[str, Any]:
         with translating_errors(f"read the usage of node {node}"):
             answer = self._cluster.core.connect_get_node_proxy_with_path(
                 node, "stats/summary", _preload_content=False, _request_timeout=TIMEOUT_S
             )
+
         try:
             summary = json.loads(answer.data)
         except ValueError as error:
@@ -257,9 +289,17 @@ def _get_seconds(part: dict[str, Any]) -> float:
 
 @dataclass(frozen=True)
 class HelmRelease:
-    """A Helm release, with the chart for its upgrades, the time that each may take, and the access to its cluster.
+    """A release that the program ``helm`` reads and upgrades.
 
-    Every method **raises** UsageError with Helm's own message when Helm fails, or when Helm is not installed.
+    Every method raises UsageError with Helm's own message if Helm fails, or if Helm is not installed.
+
+    Attributes:
+        chart: The chart for upgrades, as Helm takes it.
+        release: The name of the release.
+        namespace: The namespace of the release.
+        timeout_s: How long an upgrade may take.
+        kubeconfig: The path of a kubeconfig, or None for Helm's default.
+        context: A context in it, or None for its current one.
     """
 
     chart: str
@@ -288,6 +328,7 @@ class HelmRelease:
         # The chart refuses both forms together, so replicas must not be left in the values of a user who gave none.
         if any(values[role].get("replicas") is not None for role in ("trainers", "validators")):
             counts = f"trainers.replicas={trainers},validators.replicas={validators}"
+
         options = ("--reset-then-reuse-values", "--timeout", f"{self.timeout_s:.0f}s", "--set", counts)
         self._run("upgrade", self.release, self.chart, *options, *arguments)
 
@@ -299,9 +340,12 @@ class HelmRelease:
         helm = shutil.which("helm")
         if helm is None:
             raise UsageError("There is no helm on the PATH, but the upgrade needs it; install Helm 3.14 or newer.")
+
         command = [helm, *arguments, "--namespace", self.namespace]
-        for flag, given in (("--kubeconfig", self.kubeconfig), ("--kube-context", self.context)):
-            command += [] if given is None else [flag, given]
+        if self.kubeconfig is not None:
+            command += ["--kubeconfig", self.kubeconfig]
+        if self.context is not None:
+            command += ["--kube-context", self.context]
 
         # An interrupted upgrade may stay pending, and Helm then refuses the one that restores the release. So Helm has
         # its own session, which Ctrl-C does not reach, and an interrupted caller waits for its end.
@@ -311,6 +355,7 @@ class HelmRelease:
             except KeyboardInterrupt:
                 process.communicate()
                 raise
+
         if process.returncode:
             raise UsageError(f"helm {arguments[0]} failed: {errors.strip() or output.strip()}")
         return output

@@ -37,7 +37,14 @@ _MAX_WHOLE_BYTES = 1 << 26
 
 
 class ConfigMapInbox:
-    """The port ``Inbox`` on Kubernetes. Commands also use it, to add requests."""
+    """The port ``Inbox`` on Kubernetes. Commands also use it, to add requests.
+
+    Args:
+        cluster: The cluster of the site.
+        namespace: The namespace of the site's release.
+        release: The name of that release, with which the names of its ConfigMaps begin.
+        clock: Returns seconds, for the age of cached requests.
+    """
 
     def __init__(
         self, cluster: Cluster, namespace: str, release: str, clock: Callable[[], float] = time.monotonic
@@ -71,7 +78,11 @@ class ConfigMapInbox:
         return ""
 
     def add(self, queue: Queue, name: str, request: bytes) -> None:
-        """Add a request. **Raises** TransientError if the queue is full."""
+        """Add a request.
+
+        Raises:
+            TransientError: If the queue is full.
+        """
         self._patch(queue, name, base64.b64encode(request).decode())
 
     def remove(self, queue: Queue, name: str) -> None:
@@ -82,6 +93,7 @@ class ConfigMapInbox:
         """Change one key, so that concurrent writers do not overwrite each other's."""
         name = self._get_name(queue)
         self._cached.pop(queue, None)
+
         with translating_errors(f"change the ConfigMap {name}", SITE_RIGHTS):
             try:
                 self._core.patch_namespaced_config_map(
@@ -157,7 +169,17 @@ class _ReleaseClient:
 
 @contextmanager
 def open_site_client(cluster: Cluster, namespace: str, release: str) -> Iterator[SiteClient]:
-    """Connect to a release of the site's chart. **Raises** FlobcError if its pod is missing or not ready."""
+    """Context manager: connect to a site through a port-forward.
+
+    Args:
+        cluster: The cluster of the site.
+        namespace: The namespace of the site's release.
+        release: The name of that release.
+
+    Raises:
+        TransientError: If the site's pod is missing or not ready.
+        UsageError: If this user may not forward its ports.
+    """
     with PodForward(cluster, namespace, release, "site", FILES_PORT) as forward:
         yield _ReleaseClient(ConfigMapInbox(cluster, namespace, release), forward.address, release)
 
@@ -198,10 +220,11 @@ def _read_below(folder: Path, name: str, piece: str) -> bytes | None:
         path = (folder / name).resolve(strict=True)
         if not (path.is_relative_to(folder.resolve()) and path.is_file()):
             return None
+
         with path.open("rb") as file:
-            if not piece and path.stat().st_size > _MAX_WHOLE_BYTES:
-                return None
-            file.seek(int(piece or 0) * PIECE_BYTES)
-            return file.read(PIECE_BYTES if piece else -1)
+            if piece:
+                file.seek(int(piece) * PIECE_BYTES)
+                return file.read(PIECE_BYTES)
+            return file.read() if path.stat().st_size <= _MAX_WHOLE_BYTES else None
     except (OSError, ValueError, RuntimeError):  # missing, a null character or no number, or a loop of links
         return None

@@ -66,7 +66,15 @@ class _ClaimPath:
 
 
 class PodRunner:
-    """The port ``Runner`` on Kubernetes. ``template`` is a Pod whose first container runs the supervisor."""
+    """The port ``Runner`` on Kubernetes.
+
+    Args:
+        cluster: The cluster in which the site runs.
+        site: The site's own pod, which owns the studies' pods.
+        template: A Pod whose first container runs the supervisor.
+        proxy: The site's proxy, at which each study gets its own login.
+        clock: Returns seconds, for the age of cached answers and of a pod's phase.
+    """
 
     def __init__(
         self,
@@ -80,13 +88,14 @@ class PodRunner:
         self._site = site
         self._template = template
         self._proxy = proxy
-        self._logins: dict[str, Mapping[str, str]] = {}
         self._clock = clock
+
+        self._logins: dict[str, Mapping[str, str]] = {}  # by study: the variables that lead to the proxy
         self._started: dict[str, str | None] = {}
         self._listed_s = -math.inf
         self._stopping: set[str] = set()
-        self._states: dict[str, tuple[str, float]] = {}  # by a pod's uid: its phase, and since when it is known
-        self._claims: dict[str, tuple[bool, float]] = {}
+        self._phases: dict[str, tuple[str, float]] = {}  # by a pod's uid: its phase, and since when it is known
+        self._claims: dict[str, tuple[bool, float]] = {}  # by name: whether it exists, and when that was asked
 
     def is_isolating(self) -> bool:
         """Return True: a study's pod mounts only its own folders and data sets."""
@@ -98,6 +107,7 @@ class PodRunner:
             claim = self._parse(path).claim
         except UsageError as error:
             return str(error)
+
         exists, asked_s = self._claims.get(claim, (False, -math.inf))
         if self._clock() - asked_s >= CACHE_S:
             exists = self._has_claim(claim)
@@ -118,6 +128,7 @@ class PodRunner:
             self._logins[assignment.name] = self._proxy.admit(assignment, f"{host}:{PROXY_PORT}")
         variables = self._logins[assignment.name].items()
         pod["spec"]["containers"][0]["env"] += [{"name": name, "value": value} for name, value in variables]
+
         self._stopping.discard(assignment.name)
         self._listed_s = -math.inf  # also after an error, because the pod may exist nevertheless
         with translating_errors(f"create the pod {pod['metadata']['name']}", SITE_RIGHTS):
@@ -127,6 +138,7 @@ class PodRunner:
         """Delete the study's pod. It stays listed until its containers have ended."""
         if name in self._stopping:
             return
+
         pod = self._get_pod_name(name)
         with translating_errors(f"delete the pod {pod}", SITE_RIGHTS):
             try:
@@ -147,25 +159,30 @@ class PodRunner:
             pods = self._core.list_namespaced_pod(
                 self._site.namespace, label_selector=selector, _request_timeout=TIMEOUT_S
             ).items
+
         now_s = self._clock()
         by_study = {pod.metadata.labels[STUDY]: pod for pod in pods if STUDY in pod.metadata.labels}
         self._stopping = {name for name, pod in by_study.items() if pod.metadata.deletion_timestamp is not None}
-        self._states = {pod.metadata.uid: self._get_state(pod, now_s) for pod in by_study.values()}
+        self._phases = {pod.metadata.uid: self._get_phase(pod, now_s) for pod in by_study.values()}
+
         for name in self._started.keys() - by_study.keys():
             self._logins.pop(name, None)
             self._proxy.dismiss(name)
+
         self._started = {}
         for name, pod in by_study.items():
-            phase, since_s = self._states[pod.metadata.uid]
+            phase, since_s = self._phases[pod.metadata.uid]
             self._started[name] = describe_problem(pod, now_s - since_s, _NETWORK_PROBLEMS)
+
             # A pod of an earlier site has that site's template, and the garbage collector may take long to delete it.
             is_ours = any(owner.uid == self._site.uid for owner in pod.metadata.owner_references or ())
-            if not is_ours or phase == "Succeeded" or (phase == "Failed" and now_s - since_s >= BACKOFF_S):
+            is_over = phase == "Succeeded" or (phase == "Failed" and now_s - since_s >= BACKOFF_S)
+            if is_over or not is_ours:
                 self.stop(name)
         self._listed_s = now_s
 
-    def _get_state(self, pod: Any, now_s: float) -> tuple[str, float]:
-        known = self._states.get(pod.metadata.uid)
+    def _get_phase(self, pod: Any, now_s: float) -> tuple[str, float]:
+        known = self._phases.get(pod.metadata.uid)
         return known if known is not None and known[0] == pod.status.phase else (pod.status.phase, now_s)
 
     def _has_claim(self, name: str) -> bool:
@@ -184,37 +201,52 @@ class PodRunner:
         return f"{self._template['metadata']['name']}-{study}"
 
     def _parse(self, path: str) -> _ClaimPath:
-        """Return the parts of a data set's path. **Raises** UsageError."""
+        """Return the parts of a data set's path.
+
+        Raises:
+            UsageError: If it names no claim, leaves its claim, or names the site's own.
+        """
         match = _CLAIM_PATH.fullmatch(path)
-        inside = PurePosixPath(match[2] or "") if match else None
-        if match is None or inside is None or inside.is_absolute() or ".." in inside.parts:
+        inside_text = (match[2] or "") if match else ""
+        inside = PurePosixPath(inside_text)
+        if match is None or inside.is_absolute() or ".." in inside.parts:
             raise UsageError(f"the path {path} is not claim:NAME or claim:NAME/PATH")
+
+        claim = match[1]
         (site,) = (volume for volume in self._template["spec"]["volumes"] if volume["name"] == _SITE_VOLUME)
-        if match[1] == site["persistentVolumeClaim"]["claimName"]:
-            raise UsageError(f"the claim {match[1]} holds the site's own files, which no study may read")
-        return _ClaimPath(match[1], "/".join(inside.parts), inside.suffix if _FILE.fullmatch(match[2] or "") else "")
+        if claim == site["persistentVolumeClaim"]["claimName"]:
+            raise UsageError(f"the claim {claim} holds the site's own files, which no study may read")
+
+        suffix = inside.suffix if _FILE.fullmatch(inside_text) else ""
+        return _ClaimPath(claim, "/".join(inside.parts), suffix)
 
     def _build_pod(self, assignment: Assignment) -> dict[str, Any]:
         pod = copy.deepcopy(dict(self._template))
         owner = {"apiVersion": "v1", "kind": "Pod", "name": self._site.name, "uid": self._site.uid}
         pod["metadata"] |= {"name": self._get_pod_name(assignment.name), "ownerReferences": [owner]}
         pod["metadata"]["labels"][STUDY] = assignment.name
+
         spec = pod["spec"]
         supervisor = spec["containers"][0]
         # The template's command waits for the NetworkPolicy. As on a machine, only code requires isolation.
-        entry = [*supervisor["command"], self._site.ip] if assignment.has_code and "command" in supervisor else []
-        supervisor["command"] = [*entry, "python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
+        command = ["python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
+        if assignment.has_code and "command" in supervisor:
+            command = [*supervisor["command"], self._site.ip, *command]
+        supervisor["command"] = command
+
         if assignment.is_job:
             # Not 0 s, with which the API forgets a pod before its processes have ended.
             spec |= {"initContainers": [], "terminationGracePeriodSeconds": 1}
             supervisor |= {"env": [], "ports": []}
             pod["metadata"]["labels"][JOB_LABEL] = "true"
+
         folder = assignment.folder.relative_to(self._site.root)
         # Never mount a path below `work`: a study could replace it with a link to the site's own files.
         for container in (supervisor, *spec["initContainers"]):
             container["volumeMounts"].append({"name": _SITE_VOLUME, "mountPath": _WORK, "subPath": f"{folder}/work"})
         supervisor["volumeMounts"].append(_mount_read_only(_SITE_VOLUME, f"{folder}/input", _INPUT))
         _add_datasets(spec, {name: self._parse(path) for name, path in assignment.datasets.items()})
+
         if assignment.is_job or assignment.port is None:  # Prometheus would report a missing validator as down
             supervisor["ports"] = [port for port in supervisor["ports"] if port["name"] != "validator"]
         else:
@@ -228,6 +260,7 @@ def _add_datasets(spec: dict[str, Any], datasets: Mapping[str, _ClaimPath]) -> N
     for number, claim in enumerate(claims):
         source = {"claimName": claim, "readOnly": True}
         spec["volumes"].append({"name": f"data-{number}", "persistentVolumeClaim": source})
+
     for name, path in datasets.items():
         target = f"{_DATA}/{name}"
         if path.suffix:

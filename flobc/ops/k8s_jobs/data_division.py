@@ -40,9 +40,13 @@ def divide_data(
     Raises:
         UsageError: If the data does not fit the partition or an attack, or the chain forbids this division.
     """
-    groups = [each.group for each in values.trainer_sets if each.group for _ in range(each.count)]
+    groups: list[str] = []
+    for trainer_set in values.trainer_sets:
+        if trainer_set.group:
+            groups += [trainer_set.group] * trainer_set.count
     if values.own_data and before is not None:  # a party keeps its number and its account while it has no pod
         groups += before.groups[len(groups) :]
+
     division = Division(values.shards or int(settings["shards"]), groups)
     attacks = [parse_service_attack(text).attack for text in values.attacks]
 

@@ -114,22 +114,29 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
         _KeySecret("trainer", [trainer.key_entry for trainer in founders]),
         _KeySecret("validator", [f"validator-{index}" for index in range(len(values.validators))]),
     )
-    missing = [secret for secret in secrets if not secret.lay_out(client, root)]
+
+    missing = []
+    for secret in secrets:
+        if not secret.restore(client, root):
+            missing.append(secret)
     operator = _ensure_operator(client, folder) if "OPERATOR_KEY" in os.environ else None
 
     first_options = list_first_options(values)
     operator_option = [] if operator is None else ["--operator", operator.public_key.hex()]
-    names = ["--trainer-names", ",".join(trainer.name for trainer in founders)]
-    names += ["--validator-names", ",".join(values.validators)]
-    create_chain(root, [*options, *first_options, *operator_option, *names])
+    trainer_names = ",".join(trainer.name for trainer in founders)
+    name_options = ["--trainer-names", trainer_names, "--validator-names", ",".join(values.validators)]
+    create_chain(root, [*options, *first_options, *operator_option, *name_options])
+
     genesis = load_genesis(root)
     settings = _choose_division_settings(values, load_settings(root, genesis.params))
     division = divide_data(genesis, values, settings, None)
 
+    # Only now that nothing can be refused any more are the nodes' keys stored. The ConfigMap comes last.
     for secret in missing:
         secret.store(client, root)
     if operator is not None:
-        keep_invitation(client, genesis, operator, folder)
+        ensure_invitation(client, genesis, operator, folder)
+
     annotations = {
         OPTIONS: " ".join(options),
         ROUNDS: os.environ.get("ROUNDS", "0"),
@@ -166,6 +173,7 @@ def _choose_division_settings(values: ReleaseValues, resolved: ResolvedSettings)
             f"The task {resolved.task} has one site for each of the {values.founders} founders, but the data would "
             f"have {shards} shards; omit data.shards and genesis.founders."
         )
+
     return {
         "shards": str(_count_first_shards(values)),
         "partition": values.fixed["data.partition"] or resolved.partition,
@@ -184,7 +192,7 @@ class _KeySecret:
     def name(self) -> str:
         return os.environ[f"{self.role.upper()}_KEYS"]
 
-    def lay_out(self, client: NamespaceClient, root: Path) -> bool:
+    def restore(self, client: NamespaceClient, root: Path) -> bool:
         """Write the stored keys to where ``flobc ops genesis`` expects them, and return whether the Secret exists."""
         secret = client.find("secrets", self.name)
         if secret is None:
@@ -205,10 +213,11 @@ class _KeySecret:
 
 
 def _require_provided(client: NamespaceClient) -> None:
-    """Check that the Secrets exist that the Helm values name (PROVIDED), instead of creating others with their names.
+    """Check that the Secrets that the Helm values name (PROVIDED) exist, instead of creating others with their names.
 
-    **Raises** TransientError, because a store such as Vault may still deliver them. **Raises** UsageError for a missing
-    invitation.
+    Raises:
+        TransientError: If one is missing, because a store such as Vault may still deliver it.
+        UsageError: If the invitation is missing.
     """
     missing = [name for name in os.environ.get("PROVIDED", "").split() if client.find("secrets", name) is None]
     if os.environ.get("INVITATION") in missing:
@@ -231,7 +240,11 @@ def create_chain(root: Path, options: Sequence[str]) -> None:
 
 
 def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) -> None:
-    """Check that a Secret has a key for each node. **Raises** UsageError."""
+    """Check that a Secret has a key for each node.
+
+    Raises:
+        UsageError: If ``present``, the Secret's entries, lacks one of ``nodes``.
+    """
     missing = [node for node in nodes if node not in present]
     if missing:
         raise UsageError(
@@ -247,7 +260,11 @@ def write_private(path: Path, content: bytes) -> None:
 
 
 def load_operator(client: NamespaceClient, folder: Path) -> Identity:
-    """Return the operator's stored key. **Raises** UsageError when there is none."""
+    """Return the operator's stored key, whose file it writes to ``folder``.
+
+    Raises:
+        UsageError: If the Secret does not exist.
+    """
     write_private(folder / "operator", client.get("secrets", os.environ["OPERATOR_KEY"]).entries["operator"])
     return load_key_file(folder / "operator")
 
@@ -260,21 +277,24 @@ def _ensure_operator(client: NamespaceClient, folder: Path) -> Identity:
     return load_operator(client, folder)
 
 
-def keep_invitation(client: NamespaceClient, genesis: Genesis, operator: Identity, folder: Path) -> None:
+def ensure_invitation(client: NamespaceClient, genesis: Genesis, operator: Identity, folder: Path) -> None:
     """Sign and store an invitation to the chain, unless one exists.
 
-    **Raises** UsageError when the stored invitation is for another chain. This happens if an earlier Job failed before
-    it stored its chain.
+    Raises:
+        UsageError: If the stored invitation is for another chain. This happens if an earlier Job failed before it
+            stored its chain.
     """
     name = os.environ["INVITATION"]
     path = folder / "invitation"
     stored = client.find("secrets", name)
+
     if stored is None:
-        create_invitation(
-            path, build_initial_state(genesis), operator, int(os.environ["MAX_JOINS"]), int(os.environ["UNTIL_HEIGHT"])
-        )
+        max_joins = int(os.environ["MAX_JOINS"])
+        until_height = int(os.environ["UNTIL_HEIGHT"])
+        create_invitation(path, build_initial_state(genesis), operator, max_joins, until_height)
         client.create("secrets", name, {"invitation": path.read_bytes()})
         return
+
     write_private(path, stored.entries["invitation"])
     try:
         load_invitation(path, genesis)

@@ -26,7 +26,11 @@ KEPT_S = 3600
 
 
 def try_servers(arguments: Sequence[str]) -> None:
-    """Check that Kafka and Redis work. ``--write`` also writes to a temporary Kafka topic. **Raises** FlobcError."""
+    """Check that Kafka and Redis work. With the argument ``--write``, also write to a temporary Kafka topic.
+
+    Raises:
+        FlobcError: If a server refuses the ledger's login, loses a value, or does not answer within ``READY_S``.
+    """
     settings = load_settings(LedgerSettings)
     genesis = load_genesis_file(settings.genesis)
     kafka = settings.build_kafka("test")
@@ -36,23 +40,27 @@ def try_servers(arguments: Sequence[str]) -> None:
     else:
         wait_until(lambda: _read_log(kafka, get_topic_names(genesis)[0]), "Kafka", READY_S)
     print(f"Kafka at {settings.kafka} answers")
+
     if settings.redis:
         wait_until(lambda: _ask_redis(settings, get_prefix(genesis)), "Redis", READY_S)
         print("Redis answers")
 
 
 def _write_to_kafka(kafka: KafkaSettings) -> None:
-    """Write a record to a temporary topic, and read it back. **Raises** DataError when the record is lost."""
+    """Write a record to a temporary topic, and check that it can be read back."""
     name = f"flobc.test.{uuid.uuid4().hex}"
     sent = uuid.uuid4().bytes
     ensure_topic(kafka, name, 1, KEPT_S)
-    with ExitStack() as closing_all:
-        closing_all.callback(delete_topic, kafka, name)
-        topic = closing_all.enter_context(KafkaTopic(kafka, name))
+
+    with ExitStack() as stack:
+        stack.callback(delete_topic, kafka, name)
+        topic = stack.enter_context(KafkaTopic(kafka, name))
+
         try:
             topic.append(b"test", sent).result(READ_S)
         except TimeoutError as error:
             raise TransientError(f"Kafka did not acknowledge a record in {READ_S} s.", READ_S) from error
+
         if [entry.value for entry in topic.read(READ_S)] != [sent]:
             raise DataError(f"Kafka lost or changed a record that was written to {name}; see Kafka's log.")
 
@@ -65,13 +73,14 @@ def _read_log(kafka: KafkaSettings, log: str) -> None:
 
 
 def _ask_redis(settings: LedgerSettings, prefix: str) -> None:
-    """Write a temporary value, and read it back. **Raises** DataError when the value is lost."""
+    """Write a temporary value, and check that it can be read back."""
     with closing(RedisClient(settings.build_redis(prefix))) as client:
         key = client.key("test", uuid.uuid4().hex)
         sent = uuid.uuid4().hex.encode()
         client.call("SET", key, sent, "EX", 60)
         stored = client.call("GET", key)
         client.call("UNLINK", key)
+
     if stored != sent:
         raise DataError(f"Redis at {client.address} returned {stored!r} instead of {sent!r}.")
 
@@ -79,7 +88,9 @@ def _ask_redis(settings: LedgerSettings, prefix: str) -> None:
 def verify_served_chain(arguments: Sequence[str]) -> None:
     """Verify the chain that the ledgers at these addresses serve.
 
-    **Raises** VerificationError when the chain is not valid, TransientError when no block arrives.
+    Raises:
+        VerificationError: If it is not the release's chain, or not valid.
+        TransientError: If no block arrives.
     """
     path = Path(os.environ.get("GENESIS", "/chain/genesis")).resolve()
     chain = get_chain_id(load_genesis_file(path))
@@ -91,6 +102,7 @@ def verify_served_chain(arguments: Sequence[str]) -> None:
             return reader.height > 0
 
     wait_until(has_block, "the first block", READY_S)
+
     with closing(LedgerReader(ledgers, tls)) as reader:
         if get_chain_id(reader.genesis) != chain:
             raise VerificationError(0, "CHAIN-1", f"{reader.name} serves another chain than {chain.hex()}")

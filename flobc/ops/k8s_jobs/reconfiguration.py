@@ -57,11 +57,15 @@ _AGREEMENTS = ("--sizes", "--known-to-differ")
 def approve_values(options: Sequence[str]) -> None:
     """Let the release's validators approve what ``options`` change. These are the options of ``flobc ops genesis``.
 
-    If validators leave, return only when they have left, because their pods are deleted next. **Raises** UsageError if
-    the change is not possible; then the chain is as before. **Raises** TransientError.
+    If validators leave, return only when they have left, because their pods are deleted next.
+
+    Raises:
+        UsageError: If the change is not possible. The chain is then as before.
+        TransientError: If Kubernetes or Kafka fails.
     """
     client = open_namespace()
     _approve(client, options)
+
     for name, count in json.loads(os.environ.get("SCALE_DOWN", "{}")).items():
         if client.get_replicas(name) > count:
             client.set_replicas(f"statefulsets/{name}", count)
@@ -69,47 +73,68 @@ def approve_values(options: Sequence[str]) -> None:
 
 def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
     chain = client.get("configmaps", os.environ["CHAIN"])
+    wanted = " ".join(options)
     earlier = [chain.annotations[name] for name in (OPTIONS, NEXT_OPTIONS) if name in chain.annotations]
-    if all(text == " ".join(options) for text in earlier) and NEXT_PLAN not in chain.annotations:
+    if all(text == wanted for text in earlier) and NEXT_PLAN not in chain.annotations:
         print("the values change nothing of the chain")
         return
-    if os.environ["AUTO_APPROVE"] != "true":
-        raise UsageError(
-            f"The values change the chain from '{earlier[0]}' to '{' '.join(options)}', but "
-            "reconfiguration.autoApprove is false; set it to true, or restore the values."
-        )
-    for flag in _AGREEMENTS:
-        pattern = re.compile(rf"{flag}[ =](.+?)(?= --|$)")
-        if any(pattern.findall(text) != pattern.findall(" ".join(options)) for text in earlier):
-            raise UsageError(
-                f"chain.options change {flag}, which applies only to a new chain; restore it, and make the change "
-                f"with flobc ops reconfigure propose {flag}."
-            )
+
+    _validate_change(earlier, wanted)
     read_release_values().require_same_chain(os.environ["CHAIN"], chain.annotations)
 
     genesis = decode(Genesis, chain.entries["genesis"])
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
-        same = all(_omit_validators(text.split(" ")) == _omit_validators(options) for text in earlier)
-        first_options = chain.annotations[FIRST_OPTIONS].split()
-        asked = None if same else _build_configuration(genesis, [*options, *first_options], Path(folder) / "chain")
+        asked = None
+        changes_rules = any(_omit_validators(text.split(" ")) != _omit_validators(options) for text in earlier)
+        if changes_rules:
+            first_options = chain.annotations[FIRST_OPTIONS].split()
+            asked = _build_configuration(genesis, [*options, *first_options], Path(folder) / "chain")
+
         safe = max(reversed(earlier), key=_count_validators)  # these values delete no pod that may be needed
         try:
             state = _read_state(genesis, ledger)
         except TransientError as error:
-            if safe == " ".join(options):
+            if safe == wanted:
                 print("no ledger answers, so the earlier change stays approved; this upgrade may repair the release")
                 return
             raise UsageError(
                 "The chain can change only while it runs. Repair the release first, with the validators and "
                 f"the rules of '{safe}'. {error}"
             ) from error
-        deletes_pods = _count_validators(" ".join(options)) < _count_validators(safe)
-        _Upgrade(client, chain.annotations, options, deletes_pods, ledger).approve(state, asked, Path(folder))
+
+        deletes_pods = _count_validators(wanted) < _count_validators(safe)
+        upgrade = _Upgrade(client, chain.annotations, options, deletes_pods, ledger)
+        upgrade.approve(state, asked, Path(folder))
+
+
+def _validate_change(earlier: Sequence[str], wanted: str) -> None:
+    """Refuse a change from the ``earlier`` options that this Job may not approve, or cannot."""
+    if os.environ["AUTO_APPROVE"] != "true":
+        raise UsageError(
+            f"The values change the chain from '{earlier[0]}' to '{wanted}', but "
+            "reconfiguration.autoApprove is false; set it to true, or restore the values."
+        )
+
+    for flag in _AGREEMENTS:
+        flag_values = re.compile(rf"{flag}[ =](.+?)(?= --|$)")
+        if any(flag_values.findall(text) != flag_values.findall(wanted) for text in earlier):
+            raise UsageError(
+                f"chain.options change {flag}, which applies only to a new chain; restore it, and make the change "
+                f"with flobc ops reconfigure propose {flag}."
+            )
 
 
 @dataclass(frozen=True)
 class _Upgrade:
-    """An upgrade or rollback to ``options``. ``annotations`` are those of the chain's ConfigMap before it."""
+    """An upgrade or rollback.
+
+    Attributes:
+        client: Reaches the chain's ConfigMap and the validators' Secret.
+        annotations: Those of the chain's ConfigMap before the upgrade.
+        options: The options of ``flobc ops genesis`` that the new values stand for.
+        deletes_pods: Whether Helm will delete validators' pods afterwards.
+        ledger: Reads the chain's certified state.
+    """
 
     client: NamespaceClient
     annotations: Mapping[str, str]
@@ -125,20 +150,25 @@ class _Upgrade:
         genesis = state.genesis
         text = " ".join(self.options)
         keys, created = _load_keys(self.client, _count_validators(text), folder)
+
         with KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0]) as log:
             if NEXT_PLAN in self.annotations:
                 timeout_s = math.inf if self.deletes_pods else SETTLE_S
                 state = _withdraw(genesis, self.ledger, log, state, list(keys.values()), timeout_s)
+
             plan = _build_plan(state, keys, _count_validators(text), asked or state.configuration)
             if plan is None:
                 _record(self.client, self.options)
                 return
             self._require_blocks(state)
+
+            # The keys and the plan are stored first, so that a later Job can finish or withdraw what was approved.
             if created:
                 self.client.add_entries(os.environ["VALIDATOR_KEYS"], created)
             self.client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: text, NEXT_PLAN: encode(plan).hex()})
             send_approvals(log, state, plan, _list_in_force(state, list(keys.values())))
         print(f"approved as of block {state.height}: {len(plan.configuration.validators)} validators")
+
         # A plan with new validators waits for their pods, which Helm has yet to create.
         if set(plan.configuration.validators) < set(state.validators):
             _wait(genesis, self.ledger, plan)
@@ -156,11 +186,13 @@ class _Upgrade:
 def await_values(options: Sequence[str]) -> None:
     """Wait until a block has carried out what ``approve_values`` approved. Helm's ``--timeout`` limits the wait.
 
-    **Raises** UsageError if the validators approved another plan meanwhile, or do not approve this one.
+    Raises:
+        UsageError: If the validators approved another plan meanwhile, or do not approve this one.
     """
     client = open_namespace()
     _wait_for_approval(client, " ".join(options))
     client.annotate(os.environ["CHAIN"], {ROUNDS: os.environ["ROUNDS"]})
+
     chain = client.get("configmaps", os.environ["CHAIN"])
     if chain.annotations.get(NEXT_OPTIONS) == " ".join(options):
         plan = decode(Plan, bytes.fromhex(chain.annotations[NEXT_PLAN]))
@@ -193,7 +225,7 @@ def _open_ledger() -> LedgerClient:
 
 
 def _read_state(genesis: Genesis, ledger: LedgerClient) -> ChainState:
-    """Return the newest certified state. **Raises** TransientError if no ledger answers for a while."""
+    """Return the newest certified state, or raise TransientError if no ledger answers for a while."""
     return wait_until(lambda: read_certified_state(genesis, ledger), "a ledger", ANSWER_S)
 
 
@@ -207,10 +239,17 @@ def _omit_validators(options: Sequence[str]) -> str:
 
 
 def _build_configuration(genesis: Genesis, options: Sequence[str], root: Path) -> Configuration:
-    """Return the configuration of a new chain with these options. **Raises** UsageError if no plan leads to it."""
+    """Return the configuration of a new chain with these options.
+
+    Raises:
+        UsageError: If that chain differs in something that no plan can change.
+    """
     operator = genesis.params.admission.operator
-    create_chain(root, [*options, *(["--operator", operator.hex()] if operator else [])])
+    if operator:
+        options = [*options, "--operator", operator.hex()]
+    create_chain(root, options)
     other = load_genesis(root)
+
     fixed = _list_fixed(genesis)
     for what, value in _list_fixed(other).items():
         if value != fixed[what]:
@@ -237,14 +276,18 @@ def _load_keys(client: NamespaceClient, count: int, folder: Path) -> tuple[dict[
     wanted = [f"validator-{index}" for index in range(count)]
     if os.environ.get("PROVIDED") == name:
         require_keys(name, stored, wanted)
+
     for node, key in stored.items():
         write_private(folder / "keys" / node, key)
+
     created = {}
     for node in wanted:
         if node not in stored:
             create_key_file(folder / "keys" / node)
             created[node] = (folder / "keys" / node).read_bytes()
-    return {path.name: load_key_file(path) for path in (folder / "keys").glob("validator-*")}, created
+
+    keys = {path.name: load_key_file(path) for path in (folder / "keys").glob("validator-*")}
+    return keys, created
 
 
 def _list_in_force(state: ChainState, keys: Sequence[Identity]) -> list[Identity]:
@@ -254,7 +297,10 @@ def _list_in_force(state: ChainState, keys: Sequence[Identity]) -> list[Identity
 def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, asked: Configuration) -> Plan | None:
     """Return the plan for the first ``count`` keys and the params and training of ``asked``; None if in force.
 
-    Validators of other parties stay. **Raises** UsageError if the release cannot make this change.
+    Validators of other parties stay.
+
+    Raises:
+        UsageError: If the release has the keys of fewer validators than a quorum.
     """
     present = {key.public_key for key in _list_in_force(state, list(keys.values()))}
     wanted = {keys[f"validator-{index}"].public_key for index in range(count)}
@@ -262,6 +308,7 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, ask
     has_training = training == decode_train_settings(state.configuration.training)
     if wanted == present and has_training and omit_agreements(asked.params) == omit_agreements(state.params):
         return None
+
     if len(present) < state.quorum:
         raise UsageError(
             f"This release has the keys of {len(present)} of the chain's {len(state.validators)} validators, but "
@@ -270,7 +317,8 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, ask
 
     pods = read_release_values().validators
     names = {keys[f"validator-{index}"].public_key: pods[index] for index in range(count)}
-    return build_plan(state, Changes(wanted - present, present - wanted, training=training, names=names), asked.params)
+    changes = Changes(wanted - present, present - wanted, training=training, names=names)
+    return build_plan(state, changes, asked.params)
 
 
 def _withdraw(
@@ -302,6 +350,7 @@ def _wait(genesis: Genesis, ledger: LedgerClient, plan: Plan) -> None:
         except TransientError as error:  # the same upgrade may replace the ledgers
             print(error)
             time.sleep(1)
+
     if state.configuration != plan.configuration:
         raise UsageError(
             f"Block {state.configured_at} carried out another plan than that of the values; upgrade again."

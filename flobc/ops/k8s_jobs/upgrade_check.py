@@ -10,7 +10,11 @@ from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
 
 
 def require_supported(data: bytes, chain: str) -> Genesis:
-    """Return a genesis if this FLoBC version can continue its chain. **Raises** UsageError."""
+    """Decode the genesis from the ConfigMap ``chain``.
+
+    Raises:
+        UsageError: If this FLoBC version cannot continue its chain.
+    """
     try:
         genesis = decode_genesis(data, f"ConfigMap {chain}")
         validate_genesis(genesis)
@@ -23,9 +27,11 @@ def require_supported(data: bytes, chain: str) -> Genesis:
 
 
 def check_genesis(arguments: Sequence[str]) -> None:
-    """Refuse an upgrade to a version that cannot continue the chain. The arguments are GENESIS and its ConfigMap.
+    """Check the genesis before an upgrade. The arguments are the file GENESIS and the name of its ConfigMap.
 
-    **Raises** UsageError.
+    Raises:
+        UsageError: If this FLoBC version cannot continue its chain.
     """
-    if (path := Path(arguments[0])).exists():  # the same upgrade may bring the ConfigMap
+    path = Path(arguments[0])
+    if path.exists():  # the same upgrade may bring the ConfigMap
         require_supported(path.read_bytes(), arguments[1])
