@@ -46,7 +46,7 @@ EVIDENCE_BYTES = 2 * 32
 """Lower bound for the size of evidence. It consists of two records, and each contains a key."""
 
 
-class _Walk:
+class _Cursor:
     """Steps through the bytes of an encoded block without decoding it."""
 
     def __init__(self, data: bytes) -> None:
@@ -58,7 +58,7 @@ class _Walk:
         if self._at > len(self._data):
             raise DataError(f"the block ends after {len(self._data)} bytes, in the middle of a list")
 
-    def count(self) -> int:
+    def read_length(self) -> int:
         self.skip(4)
         return int.from_bytes(self._data[self._at - 4 : self._at], "big")
 
@@ -68,7 +68,8 @@ class _Walk:
         return bool(self._data[self._at - 1])
 
     def skip_optional(self, size_bytes: int) -> None:
-        self.skip(size_bytes if self.is_present() else 0)
+        if self.is_present():
+            self.skip(size_bytes)
 
     def skip_configuration(self) -> None:
         """Skip an optional configuration. It is safe to decode, because its only list has items of 32 bytes."""
@@ -84,70 +85,90 @@ class _Walk:
 
 
 def require_block_layout(data: bytes) -> None:
-    """Check the lengths of all lists in an encoded block, so that it is safe to decode. **Raises** DataError."""
-    walk = _Walk(data)
-    walk.skip(HEADER_BYTES)
-    walk.skip_optional(8)
-    walk.skip_optional(8)
-    walk.skip(1 + 2 * DIGEST_BYTES)  # the backstop, the root of the passes, and the summary
-    walk.skip(walk.count())  # the rule's name
-    walk.skip(8)  # the optimiser's steps
-    walk.skip(walk.count() * DIGEST_BYTES)
-    walk.skip_optional(DIGEST_BYTES)  # the residual
-    walk.skip_optional(DIGEST_BYTES)  # the step
-    walk.skip(walk.count() * DIGEST_BYTES)  # the state of a plug-in
-    walk.skip_optional(DIGEST_BYTES)  # what opened a masked sum
-    walk.skip(walk.count() * DIGEST_BYTES)  # the validators
-    walk.skip(8)
-    walk.skip_configuration()
-    walk.skip(walk.count() * SEAL_BYTES)
-    decisions = walk.count()
-    walk.skip(decisions * DECISION_BYTES)
-    headers = walk.count()
-    if headers == decisions:
-        for _ in range(headers):
-            walk.skip(CODEC_AT)
-            walk.skip(walk.count())
-            walk.skip(AFTER_CODEC_BYTES)
-            if walk.is_present():
-                walk.skip(walk.count() * DIGEST_BYTES)  # the share digests
-                walk.skip(walk.count() * 8)  # the peaks
-            walk.skip_optional(8)  # the loss
-            walk.skip(SIGNATURE_BYTES)
-    votes = walk.count() if headers == decisions else -1
-    counted = int.from_bytes(data[NUM_DECISIONS_AT : NUM_DECISIONS_AT + 4], "big")
-    if headers != decisions or votes != decisions or decisions not in (0, counted):
-        raise DataError(f"the block's {decisions} decisions differ in number from its update headers or votes")
-    for _ in range(votes):
-        walk.skip(walk.count() * VOTE_BYTES)
-    evidence = walk.count()
-    if evidence * EVIDENCE_BYTES > walk.left_bytes:
+    """Check the lengths of all lists in an encoded block, so that it is safe to decode.
+
+    Raises:
+        DataError: If a list does not fit into the data, or does not match the number of decisions.
+    """
+    cursor = _Cursor(data)
+    _skip_header(cursor)
+    cursor.skip(cursor.read_length() * SEAL_BYTES)  # the certificate
+
+    decisions = cursor.read_length()
+    cursor.skip(decisions * DECISION_BYTES)
+    mismatch = f"the block's {decisions} decisions differ in number from its update headers or votes"
+
+    if cursor.read_length() != decisions:
+        raise DataError(mismatch)
+    for _ in range(decisions):
+        _skip_update_header(cursor)
+
+    num_decisions = int.from_bytes(data[NUM_DECISIONS_AT : NUM_DECISIONS_AT + 4], "big")
+    if cursor.read_length() != decisions or decisions not in (0, num_decisions):  # a body may be empty
+        raise DataError(mismatch)
+    for _ in range(decisions):
+        cursor.skip(cursor.read_length() * VOTE_BYTES)
+
+    evidence = cursor.read_length()
+    if evidence * EVIDENCE_BYTES > cursor.left_bytes:
         raise DataError("the block claims more evidence than fits into its size")
     for _ in range(2 * evidence):
-        walk.skip(walk.count())
-    _require_passes(walk, decisions)
+        cursor.skip(cursor.read_length())
+
+    _require_passes(cursor, decisions)
 
 
-def _require_passes(walk: _Walk, decisions: int) -> None:
+def _skip_header(cursor: _Cursor) -> None:
+    cursor.skip(HEADER_BYTES)
+    cursor.skip_optional(8)
+    cursor.skip_optional(8)
+    cursor.skip(1 + 2 * DIGEST_BYTES)  # the backstop, the root of the passes, and the summary
+    cursor.skip(cursor.read_length())  # the rule's name
+
+    cursor.skip(8)  # the optimiser's steps
+    cursor.skip(cursor.read_length() * DIGEST_BYTES)
+    cursor.skip_optional(DIGEST_BYTES)  # the residual
+    cursor.skip_optional(DIGEST_BYTES)  # the step
+    cursor.skip(cursor.read_length() * DIGEST_BYTES)  # the state of a plug-in
+    cursor.skip_optional(DIGEST_BYTES)  # what opened a masked sum
+
+    cursor.skip(cursor.read_length() * DIGEST_BYTES)  # the validators
+    cursor.skip(8)
+    cursor.skip_configuration()
+
+
+def _skip_update_header(cursor: _Cursor) -> None:
+    cursor.skip(CODEC_AT)
+    cursor.skip(cursor.read_length())  # the codec's name
+    cursor.skip(AFTER_CODEC_BYTES)
+    if cursor.is_present():  # only in a masked update
+        cursor.skip(cursor.read_length() * DIGEST_BYTES)  # the share digests
+        cursor.skip(cursor.read_length() * 8)  # the peaks
+    cursor.skip_optional(8)  # the loss
+    cursor.skip(SIGNATURE_BYTES)
+
+
+def _require_passes(cursor: _Cursor, decisions: int) -> None:
     """Check that a block has few scoring passes, and that none of their lists is longer than its decisions."""
 
     def skip_list() -> None:
-        length = walk.count()
+        length = cursor.read_length()
         if length > decisions:
             raise DataError(f"a scoring pass lists {length} values for the block's {decisions} decisions")
-        walk.skip(length * 4)
+        cursor.skip(length * 4)
 
-    passes = walk.count()
+    passes = cursor.read_length()
     if passes > MAX_PASSES:
         raise DataError(f"the block claims {passes} scoring passes, but a round has at most {MAX_PASSES}")
+
     for _ in range(passes):
-        walk.skip(1)
+        cursor.skip(1)
         skip_list()  # the weights
-        for _ in range(walk.count()):
-            walk.skip(DIGEST_BYTES + 2 * 4)
+        for _ in range(cursor.read_length()):
+            cursor.skip(DIGEST_BYTES + 2 * 4)
             skip_list()  # the scores
             skip_list()  # the novelties
-            walk.skip(4 + 8)  # the loss of a constant answer, and the metric
+            cursor.skip(4 + 8)  # the loss of a constant answer, and the metric
 
 
 DEFAULT_TIMEOUTS = Timeouts()
@@ -157,6 +178,7 @@ def download_model(servers: Connections[Any], digest: bytes, request: Callable[[
     """Return a checked model, or None. ``request`` opens a server's stream of the model from a given piece on."""
     if len(digest) != DIGEST_BYTES:
         return None
+
     download = ModelDownload(digest)
     return servers.ask(
         f"model {digest.hex()[:12]}", lambda stub: download.run(partial(request, stub)), lambda: download.progress
@@ -182,8 +204,13 @@ def download_step(
 class BlobClient:
     """Fetches models, steps and payloads from one or more validators.
 
-    Methods return None and raise errors in the same cases as those of ``LedgerClient``. With ``sign``, each request
-    for a model contains the credential that this function returns for its digest (PRIV-19).
+    Methods return None and raise errors in the same cases as those of ``LedgerClient``.
+
+    Args:
+        addresses: The validators as HOST:PORT, or a function that returns the current ones.
+        tls: The files for mutual TLS, or None for plain connections.
+        timeouts: How long to wait for answers, streams and unreachable servers.
+        sign: Returns the credential for a model's digest, which each request for that model contains (PRIV-19).
     """
 
     def __init__(
@@ -198,7 +225,7 @@ class BlobClient:
         self._stream_s = timeouts.stream_s
 
     def get_model(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""
+        """Return the model with this digest, already checked, as a vector of shape (D,), or None."""
 
         def request(stub: BlobsStub, first: int) -> Any:
             asked = blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first, credential=self._sign(digest))
@@ -216,12 +243,12 @@ class BlobClient:
             return None
         download = PayloadDownload(update)
 
+        def request(stub: BlobsStub, first: int) -> Any:
+            asked = blobs_pb2.GetPayloadRequest(update=update, first_chunk=first)
+            return stub.GetPayload(asked, timeout=self._stream_s)
+
         def attempt(stub: BlobsStub) -> Payload:
-            return download.run(
-                lambda first: stub.GetPayload(
-                    blobs_pb2.GetPayloadRequest(update=update, first_chunk=first), timeout=self._stream_s
-                )
-            )
+            return download.run(partial(request, stub))
 
         return self._servers.ask(f"the payload of update {update.hex()[:12]}", attempt, lambda: download.progress)
 
@@ -246,7 +273,11 @@ MAX_CHECKPOINT_BYTES = 1 << 24
 
 
 def download_checkpoint(start: Callable[..., Iterable[Any]], timeout_s: float) -> Checkpoint:
-    """Return the checkpoint from the stream that ``start`` opens. **Raises** DataError if it is malformed."""
+    """Return the checkpoint from the stream that ``start`` opens.
+
+    Raises:
+        DataError: If it is too large or malformed.
+    """
     data = download_object(start, timeout_s, MAX_CHECKPOINT_BYTES)
     require_block_layout(data)  # a checkpoint starts with its block
     return decode_answer(Checkpoint, data)

@@ -30,10 +30,14 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class TlsSettings:
-    """PEM files: the authority's certificate, the node's own certificate, and its private key.
+    """What a node needs for mutual TLS.
 
-    ``proxy``: the HTTP proxy through which a client tunnels its TLS connections, if any. ``server_name``: the name
-    that a client expects in a server's certificate, if it is not the host of its address.
+    Attributes:
+        ca: The PEM file with the certificate of the authority that signs all nodes.
+        certificate: The PEM file with the node's own certificate.
+        key: The PEM file with its private key.
+        proxy: The HTTP proxy through which a client tunnels its TLS connections, if any.
+        server_name: The name that a client expects in a server's certificate, if it is not the host of its address.
     """
 
     ca: Path
@@ -44,7 +48,11 @@ class TlsSettings:
 
 
 class TlsFiles:
-    """Watches the files of mutual TLS for changes. Thread-safe. **Raises** UsageError if a file cannot be read."""
+    """Watches the files of mutual TLS for changes. Thread-safe.
+
+    Raises:
+        UsageError: If a file cannot be read at the start.
+    """
 
     def __init__(self, tls: TlsSettings) -> None:
         self._tls = tls
@@ -67,10 +75,11 @@ class TlsFiles:
                     return False
                 ssl.create_default_context().load_cert_chain(self._tls.certificate, self._tls.key, "")
             except (UsageError, OSError) as error:
-                if str(error) != self._refusal:
+                if str(error) != self._refusal:  # warn once, although each request tries again
                     logger.warning("The renewed certificate %s is not usable yet: %s", self._tls.certificate, error)
                 self._refusal = str(error)
                 return False
+
             self._contents = contents
             self._refusal = ""
             logger.info("the certificate %s was renewed", self._tls.certificate)
@@ -118,9 +127,10 @@ T = TypeVar("T")
 class Timeouts:
     """How long a client waits, in seconds.
 
-    - ``call_s``: for one answer, and for the start of a stream if there is another server to ask.
-    - ``stream_s``: for one stream of pieces or blocks. A longer transfer continues in another call.
-    - ``retry_s``: for unreachable servers, before the caller gets an error.
+    Attributes:
+        call_s: For one answer, and for the start of a stream if there is another server to ask.
+        stream_s: For one stream of pieces or blocks. A longer transfer continues in another call.
+        retry_s: For unreachable servers, before the caller gets an error.
     """
 
     call_s: float = 10.0
@@ -133,14 +143,14 @@ class Failures:
 
     def __init__(self, what: str) -> None:
         self._what = what
-        self._away: list[str] = []
+        self._unreachable: list[str] = []
         self._wrong: DataError | None = None
-        self.not_held = False
+        self.any_not_found = False
 
     @property
-    def any_away(self) -> bool:
+    def any_unreachable(self) -> bool:
         """Whether some server was unreachable and may answer later."""
-        return bool(self._away)
+        return bool(self._unreachable)
 
     def note(self, address: str, error: grpc.RpcError | DataError) -> None:
         """Record why a server gave no answer."""
@@ -149,33 +159,35 @@ class Failures:
         elif error.code() is grpc.StatusCode.UNIMPLEMENTED:
             self._wrong = DataError(f"{address} answers, but does not serve {self._what}; check the address.")
         elif error.code() is grpc.StatusCode.NOT_FOUND:
-            self.not_held = True
+            self.any_not_found = True
         elif error.code() is grpc.StatusCode.DATA_LOSS:
             self._wrong = DataError(f"{address} has only a damaged copy of {self._what}: {error.details()}")
         else:
-            self._away.append(f"{address} ({_describe_absence(error)})")
+            self._unreachable.append(f"{address} ({_describe_failure(error)})")
 
     def note_end(self, address: str) -> None:
         """Record that a server ended a stream that should never end."""
-        self._away.append(f"{address} (ended the stream)")
+        self._unreachable.append(f"{address} (ended the stream)")
 
     def build_error(self) -> FlobcError:
         """Return a DataError if an answer was wrong, or a TransientError if no server was reachable."""
         if self._wrong is not None:
             return self._wrong
-        addresses = ", ".join(self._away)
+        addresses = ", ".join(self._unreachable)
         return TransientError(
             f"Cannot get {self._what}: no server reachable at {addresses}; is one running there?", 1.0
         )
 
 
-def _describe_absence(error: grpc.RpcError) -> str:
+def _describe_failure(error: grpc.RpcError) -> str:
     """Return why a server did not answer: the status code, and hints if TLS seems to be the reason."""
     code = str(error.code().name)
     details = str(error.details())
     if error.code() is grpc.StatusCode.CANCELLED:
         return f"{code}, no answer in time"
-    if refusal := re.search(r"HTTP proxy returned response code \d+", details):
+
+    refusal = re.search(r"HTTP proxy returned response code \d+", details)
+    if refusal:
         return f"{code}, the {refusal[0]}; check its user and password, and whether it allows this host and port"
     if re.search("Hostname Verification Check failed|is not in peer certificate", details):
         return f"{code}, its certificate does not name this host"
@@ -208,9 +220,11 @@ class Retry:
         now_s = time.monotonic()
         if self._until_s is None:
             self._until_s = now_s + self._patience_s
+
         delay_s = self._delay_s * random.uniform(0.5, 1.0)
         if now_s + delay_s > self._until_s:
             return False
+
         self._delay_s = min(2 * self._delay_s, _MAX_DELAY_S)
         return not self._closed.wait(delay_s)
 
@@ -220,7 +234,17 @@ Addresses = Sequence[str] | Callable[[], Sequence[str]]
 
 
 class Connections(Generic[S]):
-    """Holds one gRPC stub for each server's address. The server that answered last is asked first. Thread-safe."""
+    """Holds one gRPC stub for each server's address. The server that answered last is asked first. Thread-safe.
+
+    Args:
+        addresses: The servers. If a function returns none later, the earlier ones stay.
+        build_stub: Returns the service's stub for a channel.
+        tls: The files for mutual TLS, or None for plain connections.
+        timeouts: How long to wait for answers and for unreachable servers.
+
+    Raises:
+        UsageError: If there is no address, or a TLS file cannot be read.
+    """
 
     def __init__(
         self,
@@ -233,9 +257,11 @@ class Connections(Generic[S]):
         self._addresses = tuple(self._list_addresses())
         if not self._addresses:
             raise UsageError("There is no address to connect to; name at least one host:port.")
+
         self.timeouts = timeouts
         self._build_stub = build_stub
         self._files = None if tls is None else TlsFiles(tls)
+
         self._opening = threading.Lock()
         self._closed = threading.Event()
         self._channels: list[Any] = []
@@ -252,7 +278,7 @@ class Connections(Generic[S]):
         """End all running calls and close the connections."""
         with self._opening:
             self._closed.set()
-            for channel in (*self._channels, *self._replaced):
+            for channel in self._channels + self._replaced:
                 channel.close()
 
     def _open_channels(self) -> None:
@@ -260,9 +286,11 @@ class Connections(Generic[S]):
         with self._opening:
             if self.closed:
                 return
+
             for channel in self._replaced:
                 channel.close()
             self._replaced = self._channels
+
             addresses = self._addresses
             deadlines = [StartDeadline(self.timeouts.call_s)] if len(addresses) > 1 else []
             self._channels = [_open_channel(address, self._files, *deadlines) for address in addresses]
@@ -273,9 +301,11 @@ class Connections(Generic[S]):
     def in_turn(self) -> Iterator[tuple[str, S]]:
         """Yield each address with its stub, starting with the one that answered last."""
         addresses = tuple(self._list_addresses()) or self._addresses
-        if (self._files is not None and self._files.renew()) or addresses != self._addresses:
+        is_renewed = self._files is not None and self._files.renew()
+        if is_renewed or addresses != self._addresses:
             self._addresses = addresses
             self._open_channels()
+
         stubs = self._stubs
         first = self._first
         for index in range(len(stubs)):
@@ -298,11 +328,17 @@ class Connections(Generic[S]):
     def ask(self, what: str, attempt: Callable[[S], T], progress: Callable[[], int] = lambda: 0) -> T | None:
         """Ask one server after the other, and return the first valid answer.
 
-        Return None if no server gives a valid answer, and at least one says that it does not have ``what``. ``attempt``
-        asks one server. The next server is asked if this one is unreachable, or if ``attempt`` raises DataError.
-        ``progress`` returns how much has been downloaded. As long as this grows, the backoff starts again.
+        Args:
+            what: The requested item, for messages.
+            attempt: Asks one server. The next one is asked if this one is unreachable, or if this raises DataError.
+            progress: Returns how much has been downloaded. As long as this grows, the backoff starts again.
 
-        **Raises** DataError if all answers were wrong, TransientError if no server answered in time.
+        Returns:
+            The answer, or None if no server gives a valid one and at least one says that it does not have the item.
+
+        Raises:
+            DataError: If all answers were wrong.
+            TransientError: If no server answered in time, or the client was closed.
         """
         retry = self.start_retry()
         while not self.closed:
@@ -318,14 +354,17 @@ class Connections(Generic[S]):
                 else:
                     self.prefer(address)
                     return answer
+
             if self.closed:
                 break
-            if failures.not_held:
+            if failures.any_not_found:
                 return None
+
             if progress() > before:
                 retry.reset()
-            if not failures.any_away or not retry.pause():
+            if not failures.any_unreachable or not retry.pause():
                 raise failures.build_error()
+
         raise TransientError(f"The client was closed before it got {what}; open another one.", _MAX_DELAY_S)
 
 
@@ -339,6 +378,7 @@ def _open_channel(address: str, files: TlsFiles | None, *interceptors: Any) -> A
         if files.server_name is not None:
             options["grpc.default_authority"] = files.server_name
         channel = grpc.secure_channel(address, files.build_client_credentials(), options=list(options.items()))
+
     return grpc.intercept_channel(channel, TracePropagator(), *interceptors)
 
 
@@ -346,7 +386,11 @@ ANSWER_S = 2.0
 
 
 def is_serving(address: str, tls: TlsSettings | None = None) -> bool:
-    """Return whether the server at ``host:port`` answers and reports that it is serving. **Raises** UsageError."""
+    """Return whether the server at ``host:port`` answers and reports that it is serving.
+
+    Raises:
+        UsageError: If a TLS file cannot be read.
+    """
     with _open_channel(address, None if tls is None else TlsFiles(tls)) as channel:
         try:
             answer = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=ANSWER_S)

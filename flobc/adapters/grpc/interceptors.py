@@ -35,8 +35,9 @@ class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
         service, _, method = handler_call_details.method.strip("/").partition("/")
         if handler is None or service != self._service:
             return handler
+
         name = f"{service.rpartition('.')[2]}/{method}"
-        trace = _read(handler_call_details.invocation_metadata)
+        trace = _read_trace(handler_call_details.invocation_metadata)
         kind = "unary_stream" if handler.response_streaming else "unary_unary"
         return handler._replace(**{kind: self._observe(name, trace, getattr(handler, kind))})
 
@@ -44,6 +45,7 @@ class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
         async def observed(request: Any, context: grpc.aio.ServicerContext) -> Any:
             start_s = time.monotonic()
             self._meter.add("flobc_grpc_requests_open", method=name)
+
             code = "CANCELLED"  # the default, because a call whose client disconnected ends without a status
             try:
                 with spanning(self._tracer.start(name, trace) if trace else NO_SPAN):
@@ -85,7 +87,7 @@ class TracePropagator(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientIn
 
     def intercept_unary_unary(self, continuation: Callable[..., Any], details: Any, request: Any) -> Any:
         """Start the call, and add the current trace to its metadata."""
-        return continuation(_tell(details), request)
+        return continuation(_add_trace(details), request)
 
     intercept_unary_stream = intercept_unary_unary
 
@@ -114,7 +116,7 @@ class StartDeadline(grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]  #
         return call
 
 
-def _tell(details: Any) -> Any:
+def _add_trace(details: Any) -> Any:
     trace = get_current_trace()
     if not trace:
         return details
@@ -124,7 +126,7 @@ def _tell(details: Any) -> Any:
     )
 
 
-def _read(metadata: Any) -> str:
+def _read_trace(metadata: Any) -> str:
     values = (value for key, value in metadata or () if key == KEY)
     value = next(values, "")
     return read_traceparent(value.encode(errors="replace") if isinstance(value, str) else value)

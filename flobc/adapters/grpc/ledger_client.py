@@ -49,6 +49,11 @@ class LedgerClient:
     The client checks digests, heights and encodings, and skips a server whose answer is wrong. The caller must check
     certificates. Methods return None if no reachable server has the item. They raise TransientError if no server is
     reachable for some seconds, and DataError if all answers are wrong.
+
+    Args:
+        addresses: The replicas as HOST:PORT. The one that answered last is asked first.
+        tls: The files for mutual TLS, or None for plain connections.
+        timeouts: How long to wait for answers, streams and unreachable servers.
     """
 
     def __init__(
@@ -102,6 +107,7 @@ class LedgerClient:
         """
         _check_start(height)
         retry = self._servers.start_retry()
+
         while not self._servers.closed:
             failures = Failures(f"blocks from {height} on")
             for address, stub in self._servers.in_turn():
@@ -118,14 +124,14 @@ class LedgerClient:
                     failures.note(address, error)
                 else:
                     failures.note_end(address)
-            if not self._servers.closed and not retry.pause() and not self._servers.closed:
+
+            if self._servers.closed:
+                return
+            if not retry.pause() and not self._servers.closed:  # ``close`` also ends the pause
                 raise failures.build_error()
 
     def distrust(self) -> None:
-        """Report that the last answer was invalid.
-
-        From now on, the client asks the server at the next address first.
-        """
+        """Report that the last answer was invalid, so that the server at the next address is asked first from now on."""
         self._servers.distrust()
 
     def get_state(self, digest: bytes) -> bytes | None:
@@ -147,9 +153,8 @@ class LedgerClient:
         request = ledger_pb2.GetStateProofRequest(digest=digest, keys=keys)
 
         def attempt(stub: LedgerStub) -> StateProof:
-            data = download_object(
-                partial(stub.GetStateProof, request), self._stream_s, _SUMMARY_BYTES + len(keys) * _LEAF_BYTES
-            )
+            max_bytes = _SUMMARY_BYTES + len(keys) * _LEAF_BYTES
+            data = download_object(partial(stub.GetStateProof, request), self._stream_s, max_bytes)
             return decode_answer(StateProof, data)
 
         return self._servers.ask(f"a part of state {digest.hex()[:12]}", attempt)
@@ -158,17 +163,17 @@ class LedgerClient:
         """Return a server's notices about these trainers."""
 
         def attempt(stub: LedgerStub) -> list[TrainerNotice]:
-            pages = (trainers[first : first + MAX_KEYS] for first in range(0, len(trainers), MAX_KEYS))
-            return [
-                TrainerNotice(item.trainer, item.kind, item.cause, item.message)
-                for page in pages
-                for item in stub.ListNotices(ledger_pb2.ListNoticesRequest(trainers=page), timeout=self._call_s).notices
-            ]
+            notices = []
+            for first in range(0, len(trainers), MAX_KEYS):
+                request = ledger_pb2.ListNoticesRequest(trainers=trainers[first : first + MAX_KEYS])
+                for item in stub.ListNotices(request, timeout=self._call_s).notices:
+                    notices.append(TrainerNotice(item.trainer, item.kind, item.cause, item.message))
+            return notices
 
         return self._servers.ask("the notices", attempt) or []
 
     def get_model(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""
+        """Return the model with this digest, already checked, as a vector of shape (D,), or None."""
 
         def request(stub: LedgerStub, first: int) -> Any:
             return stub.GetModel(ledger_pb2.GetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s)
@@ -213,11 +218,13 @@ class LedgerClient:
     def get_best(self) -> BestModel | None:
         """Return the headers that name the best model, or None. The caller must check them."""
 
-        def ask(stub: LedgerStub) -> BestModel:
+        def attempt(stub: LedgerStub) -> BestModel:
             answer = stub.GetBest(ledger_pb2.GetBestRequest(), timeout=self._call_s)
-            return BestModel(*(_decode_certified(data).certified_header for data in (answer.block, answer.child)))
+            block = _decode_certified(answer.block)
+            child = _decode_certified(answer.child)
+            return BestModel(block.certified_header, child.certified_header)
 
-        return self._servers.ask("the best model", ask)
+        return self._servers.ask("the best model", attempt)
 
     def get_study(self) -> bytes | None:
         """Return the content of the chain's ``study.json``, or None. The caller must check it."""
@@ -266,5 +273,6 @@ def _require_height(block: Block, height: int) -> Block:
 
 def _is_included(proof: UpdateProof) -> bool:
     header = proof.header
-    way = proof.inclusion
-    return verify_inclusion(encode(proof.decision), way.index, header.num_decisions, way.path, header.decisions_root)
+    inclusion = proof.inclusion
+    leaf = encode(proof.decision)
+    return verify_inclusion(leaf, inclusion.index, header.num_decisions, inclusion.path, header.decisions_root)

@@ -22,7 +22,7 @@ from flobc.adapters.grpc.streaming import (
     refuse,
     require_digest,
     require_height,
-    require_held,
+    require_found,
     send_model,
     send_object,
     send_step,
@@ -95,7 +95,7 @@ class LedgerServicer:
     ) -> ledger_pb2.GetHeadResponse:
         """Answer with the newest header and certificate."""
         height = await self._certified.read_head()
-        block = require_held(await self._certified.get(height) if height else None, "any block but the genesis")
+        block = require_found(await self._certified.get(height) if height else None, "any block but the genesis")
         return ledger_pb2.GetHeadResponse(block=block)
 
     @answering
@@ -112,8 +112,10 @@ class LedgerServicer:
         height = require_height(request.from_height)
         if request.limit > MAX_PAGE:
             raise UsageError(f"A page has at most {MAX_PAGE} blocks, not {request.limit}; ask for several pages.")
+
         head = await self._certified.read_head()
         stop = min(head + 1, height + (request.limit or DEFAULT_PAGE))
+
         page = []
         size_bytes = 0
         while height < stop and size_bytes < MAX_PAGE_BYTES:
@@ -123,6 +125,7 @@ class LedgerServicer:
             page.append(block)
             size_bytes += len(block)
             height += 1
+
         return ledger_pb2.ListBlocksResponse(blocks=page, next_height=height if height <= head else 0)
 
     @answering
@@ -130,12 +133,14 @@ class LedgerServicer:
         """Stream headers and certificates one at a time, so that no queue grows for a slow client."""
         height = require_height(request.from_height)
         self._certified.notify(height)
+
         while await self._certified.wait_for(height):
             block = await self._certified.get(height)
             if block is None:
                 await self._refuse_gap(context, height)
             await context.write(ledger_pb2.FollowResponse(block=block))
             height += 1
+
         await refuse(context, grpc.StatusCode.UNAVAILABLE, "This server is stopping; continue at another server.")
 
     @answering
@@ -148,9 +153,11 @@ class LedgerServicer:
                 digest = (await self._read_header(request.height)).model
             case _:
                 raise UsageError("The request names no model; send its digest or a height.")
+
         newest = await self._read_header(await self._certified.read_head())
-        async with contextlib.nullcontext() if digest == newest.model else self._older_models:
-            model = require_held(await self._models.get(digest), f"model {digest.hex()[:12]}")
+        limit = contextlib.nullcontext() if digest == newest.model else self._older_models
+        async with limit:
+            model = require_found(await self._models.get(digest), f"model {digest.hex()[:12]}")
             chunk_size = self._genesis.model.chunk_size
             contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=chunk_size)
             await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
@@ -167,7 +174,7 @@ class LedgerServicer:
         """Answer with a block's decision on an update, and the proof that the block includes this decision."""
         update = require_digest("update's id", request.update)
         block = await self._read_block(require_height(request.height))
-        proof = require_held(
+        proof = require_found(
             await asyncio.to_thread(find_update_proof, block, update),
             f"a decision of block {request.height} on update {update.hex()[:12]}",
         )
@@ -183,7 +190,8 @@ class LedgerServicer:
                 digest = (await self._read_header(request.height)).state
             case _:
                 raise UsageError("The request names no state; send its digest or a height.")
-        state = require_held(await asyncio.to_thread(self._states.get, digest), f"state {digest.hex()[:12]}")
+
+        state = require_found(await asyncio.to_thread(self._states.get, digest), f"state {digest.hex()[:12]}")
         await send_object(context, ledger_pb2.GetStateResponse, state, "the state")
 
     @answering
@@ -191,7 +199,7 @@ class LedgerServicer:
         """Stream what a state has about some keys, with the proof."""
         digest = require_digest("state's digest", request.digest)
         keys = [require_digest("key", key) for key in request.keys]
-        tree = require_held(await self._trees.get(digest), f"state {digest.hex()[:12]}")
+        tree = require_found(await self._trees.get(digest), f"state {digest.hex()[:12]}")
         proof = await asyncio.to_thread(lambda: encode(tree.prove(keys)))
         await send_object(context, ledger_pb2.GetStateProofResponse, proof, "the proof")
 
@@ -219,14 +227,15 @@ class LedgerServicer:
         self, request: ledger_pb2.GetBestRequest, context: grpc.aio.ServicerContext
     ) -> ledger_pb2.GetBestResponse:
         """Return the blocks that name the best model."""
-        best = require_held(await asyncio.to_thread(self._get_best), "a best model yet")
-        block, child = (encode(Block(item.header, item.certificate, EMPTY_BODY)) for item in (best.block, best.child))
-        return ledger_pb2.GetBestResponse(block=block, child=child)
+        best = require_found(await asyncio.to_thread(self._get_best), "a best model yet")
+        block = Block(best.block.header, best.block.certificate, EMPTY_BODY)
+        child = Block(best.child.header, best.child.certificate, EMPTY_BODY)
+        return ledger_pb2.GetBestResponse(block=encode(block), child=encode(child))
 
     @answering
     async def GetStudy(self, request: ledger_pb2.GetStudyRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream the proof of the chain's study."""
-        await send_object(context, ledger_pb2.GetStudyResponse, require_held(self._study, "a study"), "the study")
+        await send_object(context, ledger_pb2.GetStudyResponse, require_found(self._study, "a study"), "the study")
 
     def _read_tree(self, digest: bytes) -> StateTree | None:
         state = self._states.get(digest)
@@ -237,17 +246,17 @@ class LedgerServicer:
         return tree
 
     async def _read_block(self, height: int) -> Block:
-        return require_held(await asyncio.to_thread(self._blocks.get, height), f"block {height}")
+        return require_found(await asyncio.to_thread(self._blocks.get, height), f"block {height}")
 
     async def _read_header(self, height: int) -> Header:
         if height == 0:
             return self._genesis_header
-        data = require_held(await self._certified.get(height), f"block {height}")
+        data = require_found(await self._certified.get(height), f"block {height}")
         return decode(Block, data).header
 
     async def _refuse_gap(self, context: grpc.aio.ServicerContext, height: int) -> NoReturn:
-        sentence = f"Block {height} is missing at this server, which has later ones; use another server."
-        await refuse(context, grpc.StatusCode.DATA_LOSS, sentence)
+        message = f"Block {height} is missing at this server, which has later ones; use another server."
+        await refuse(context, grpc.StatusCode.DATA_LOSS, message)
 
 
 class LedgerServer(ServiceServer):
@@ -303,5 +312,5 @@ class LedgerServer(ServiceServer):
     def _before_stop(self) -> None:
         self._certified.stop()
 
-    async def _run_beside(self) -> None:
+    async def _run_in_background(self) -> None:
         await self._certified.watch()

@@ -36,7 +36,7 @@ class PieceDownload(ABC, Generic[T]):
 
     def __init__(self, digest: bytes) -> None:
         self._digest = digest
-        self._forget()
+        self._reset()
 
     @property
     def progress(self) -> int:
@@ -46,50 +46,56 @@ class PieceDownload(ABC, Generic[T]):
     def run(self, call: Call) -> T:
         """Download the missing pieces and return the whole. If ``call`` fails, the received pieces are kept.
 
-        **Raises** DataError if the server's answer is wrong, and all errors of ``call``.
+        Raises:
+            DataError: If the server's answer is wrong.
+            grpc.RpcError: If the stream fails.
         """
         resumed = self._next > 0
         try:
             return self._run(call)
         except DataError:
-            self._forget()
+            self._reset()
             if not resumed:
                 raise
             # the wrong pieces may be those of an earlier server, so start again with this one alone
             return self._run(call)
 
     @abstractmethod
-    def _measure(self, contents: Any) -> int:
-        """Return the size in bytes that a stream announces. **Raises** DataError if it cannot be the right one."""
+    def _read_size(self, contents: Any) -> int:
+        """Return the size in bytes that a stream announces, or raise DataError if it cannot be the right one."""
 
     @abstractmethod
     def _check(self, contents: Any, data: memoryview) -> T:
-        """Return what the pieces make. **Raises** DataError if it has another digest."""
+        """Return the value that the pieces encode, or raise DataError if it has another digest."""
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._contents: Any = None
         self._data = memoryview(b"")
         self._next = 0
 
     def _run(self, call: Call) -> T:
-        if self._contents is None or self._next < count_pieces(len(self._data)):
+        if not self._is_complete():
             for response in call(self._next):
                 if response.WhichOneof("part") == "contents":
                     self._begin(response.contents)
                 else:
-                    self._take(response.piece)
-        if self._contents is None or self._next < count_pieces(len(self._data)):
+                    self._add_piece(response.piece)
+
+        if not self._is_complete():
             raise DataError(f"the stream ends after piece {self._next}")
         return self._check(self._contents, self._data)
 
+    def _is_complete(self) -> bool:
+        return self._contents is not None and self._next >= count_pieces(len(self._data))
+
     def _begin(self, contents: Any) -> None:
         if self._contents is None:
-            self._data = np.empty(self._measure(contents), np.uint8).data
+            self._data = np.empty(self._read_size(contents), np.uint8).data
             self._contents = contents
         elif contents != self._contents:
             raise DataError("the contents changed between two calls")
 
-    def _take(self, piece: bytes) -> None:
+    def _add_piece(self, piece: bytes) -> None:
         room = self._data[self._next * PIECE_BYTES : (self._next + 1) * PIECE_BYTES]
         if len(piece) != len(room) or not piece:
             raise DataError(f"piece {self._next} has {len(piece)} bytes instead of {len(room)}")
@@ -98,9 +104,9 @@ class PieceDownload(ABC, Generic[T]):
 
 
 class ModelDownload(PieceDownload["Vector"]):
-    """A partly downloaded model. **Shapes**: (D,)."""
+    """A partly downloaded model, a vector of shape (D,)."""
 
-    def _measure(self, contents: pieces_pb2.ModelContents) -> int:
+    def _read_size(self, contents: pieces_pb2.ModelContents) -> int:
         chunks = -(-contents.size // contents.chunk_size) if contents.chunk_size else 0
         if contents.digest != self._digest or not 1 <= chunks <= MAX_CHUNKS or 4 * contents.size > MAX_MODEL_BYTES:
             raise DataError(f"a model of {contents.size} coordinates in {chunks} chunks is not the requested one")
@@ -120,7 +126,7 @@ class StepDownload(PieceDownload[bytes]):
         super().__init__(digest)
         self._size_bytes = size_bytes
 
-    def _measure(self, contents: pieces_pb2.Contents) -> int:
+    def _read_size(self, contents: pieces_pb2.Contents) -> int:
         if contents.size_bytes != self._size_bytes:
             raise DataError(f"it has {contents.size_bytes} bytes, but the chain's steps have {self._size_bytes}")
         return self._size_bytes
@@ -149,7 +155,9 @@ class PayloadDownload:
     def run(self, call: Call) -> Payload:
         """Download the missing chunks and return the payload. If ``call`` fails, the received chunks are kept.
 
-        **Raises** DataError if the server's answer is wrong, and all errors of ``call``.
+        Raises:
+            DataError: If the server's answer is wrong.
+            grpc.RpcError: If the stream fails.
         """
         resumed = bool(self._chunks)
         try:
@@ -167,7 +175,8 @@ class PayloadDownload:
                 if response.WhichOneof("part") == "header":
                     self._header = self._check_header(response.header)
                 else:
-                    self._take(response.chunk)
+                    self._add_chunk(response.chunk)
+
         header = self._header
         chunks = tuple(self._chunks)
         if header is None or (len(chunks), self._size_bytes) != (header.num_chunks, header.size_bytes):
@@ -184,7 +193,7 @@ class PayloadDownload:
             raise DataError(f"a payload of {header.num_chunks} chunks and {header.size_bytes} bytes is too large")
         return header
 
-    def _take(self, chunk: bytes) -> None:
+    def _add_chunk(self, chunk: bytes) -> None:
         self._size_bytes += len(chunk)
         self._chunks.append(chunk)
         header = self._header
@@ -193,12 +202,19 @@ class PayloadDownload:
 
 
 def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_bytes: int = MAX_OBJECT_BYTES) -> bytes:
-    """Return an object that cannot be continued in the middle. ``start(timeout=...)`` opens its stream.
+    """Return an object that cannot be continued in the middle.
 
     A stream that reaches its deadline starts again with twice the time, as long as one of the last two attempts got
     further than all before. Two count, because the rest of an ended stream may still fill the link.
 
-    **Raises** the errors of ``read_pieces`` and of the stream.
+    Args:
+        start: Opens the stream. It takes the keyword ``timeout``.
+        timeout_s: The deadline of the first attempt.
+        max_bytes: The largest size that the server may announce.
+
+    Raises:
+        DataError: If the object is too large, or not of the announced size.
+        grpc.RpcError: If the stream fails, or makes no progress.
     """
     pieces: list[int] = []  # how many full pieces each attempt received
 
@@ -220,7 +236,11 @@ def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_b
 
 
 def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> bytes:
-    """Return the joined pieces of a stream. **Raises** DataError if their size is too large, or not as announced."""
+    """Return the joined pieces of a stream.
+
+    Raises:
+        DataError: If their size is above ``max_bytes``, or not as announced.
+    """
     size_bytes = -1
     data = bytearray()
     for response in responses:
@@ -232,13 +252,18 @@ def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> 
             data += response.piece
             if len(data) > size_bytes:
                 raise DataError("the stream has more bytes than announced")
+
     if len(data) != size_bytes:
         raise DataError(f"the stream ends after {len(data)} bytes")
     return bytes(data)
 
 
 def decode_answer(cls: type[T], data: bytes) -> T:
-    """Decode canonical bytes from a server. **Raises** DataError if they are not canonical."""
+    """Decode bytes from a server.
+
+    Raises:
+        DataError: If they are not the canonical encoding of a ``cls``.
+    """
     try:
         return decode(cls, data)
     except RemoteProtocolError as error:

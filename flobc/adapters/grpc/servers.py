@@ -7,6 +7,7 @@ import contextlib
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING
 
 import grpc
@@ -30,8 +31,6 @@ MAX_CALLS = 4_096
 """Limit for simultaneous calls, including streams to followers. Further calls fail with RESOURCE_EXHAUSTED."""
 STORE_THREADS = 8
 """Number of threads that read from stores. If a store does not respond, it blocks only these threads."""
-
-
 STORE_WAIT_S = 5.0
 """How long ``stop`` waits for running calls to a store."""
 
@@ -53,16 +52,18 @@ class ServiceServer:
     def start(self, address: str) -> str:
         """Serve on ``host:port`` and return the actual address. Port 0 selects any free port.
 
-        **Raises** UsageError if the address is not available or a TLS file cannot be read.
+        Raises:
+            UsageError: If the server is running, the address is not available, or a TLS file cannot be read.
         """
         if self._thread is not None:
             raise UsageError("This server is already running; stop it before you start it again.")
+
         bound: Future[str] = Future()
         thread = threading.Thread(target=self._run, args=(address, bound), name=f"grpc-{self._service}", daemon=True)
         thread.start()
-        bound_port = bound.result()
+        bound_address = bound.result()
         self._thread = thread
-        return bound_port
+        return bound_address
 
     def stop(self, grace_s: float) -> None:
         """Report NOT_SERVING, and wait up to ``grace_s`` for running calls before ending them. No-op if stopped.
@@ -90,7 +91,7 @@ class ServiceServer:
     def _before_stop(self) -> None:
         """Release waiting calls. The event loop calls this before the server stops."""
 
-    async def _run_beside(self) -> None:
+    async def _run_in_background(self) -> None:
         """Run in the background until the server stops. A subclass may override this; by default it does nothing."""
 
     def _run(self, address: str, bound: Future[str]) -> None:
@@ -107,21 +108,24 @@ class ServiceServer:
         loop.set_default_executor(ThreadPoolExecutor(STORE_THREADS, f"grpc-{self._service}-store"))
         self._stopped = asyncio.Event()
         self._health = health.aio.HealthServicer()
-        observing = TelemetryInterceptor(self._service, self._meter, self._tracer)
+
+        telemetry = TelemetryInterceptor(self._service, self._meter, self._tracer)
         self._server = grpc.aio.server(
-            interceptors=(observing,), options=SERVER_OPTIONS, maximum_concurrent_rpcs=MAX_CALLS
+            interceptors=(telemetry,), options=SERVER_OPTIONS, maximum_concurrent_rpcs=MAX_CALLS
         )
         self._add_all(self._server)
         port = self._bind(self._server, address)
+
         await self._server.start()
         await self._publish_health()
-        beside = asyncio.create_task(self._run_beside())
+        background = asyncio.create_task(self._run_in_background())
         self._loop = loop
         bound.set_result(f"{address.rpartition(':')[0]}:{port}")
+
         await self._stopped.wait()
-        beside.cancel()
+        background.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await beside
+            await background
 
     def _add_all(self, server: grpc.aio.Server) -> None:
         self._add_to(server)
@@ -158,9 +162,18 @@ class ServiceServer:
 
 
 class BlobServer(ServiceServer):
-    """Serves a validator's payloads, models and steps. ``get_checkpoint`` returns its newest checkpoint.
+    """Serves a validator's payloads, models and steps.
 
-    ``may_read`` gets the digest and the credential of a request for a model. It runs on the server's thread.
+    Args:
+        genesis: The chain's genesis, which gives the size of a model's chunks.
+        payloads: The payloads of updates, by update id.
+        models: The models by digest.
+        tls: The files for mutual TLS, or None for plain connections.
+        meter: Where to record the metrics ``flobc_grpc_*``.
+        tracer: Starts a span for each call that comes with a trace.
+        get_checkpoint: Returns the validator's newest checkpoint, or None.
+        steps: The encoded steps by digest, or None if the chain has none.
+        may_read: Decides on a request for a model, given its digest and credential. It runs on the server's thread.
     """
 
     def __init__(
@@ -177,7 +190,8 @@ class BlobServer(ServiceServer):
         may_read: Callable[[bytes, bytes], bool] = lambda _digest, _credential: True,
     ) -> None:
         super().__init__(BLOBS.full_name, tls, meter, tracer)
-        self._parts = (genesis, payloads, models, steps, get_checkpoint, may_read)
+        # Each start has a new event loop, and so needs a new servicer.
+        self._build_servicer = partial(BlobServicer, genesis, payloads, models, steps, get_checkpoint, may_read)
 
     def _add_to(self, server: grpc.aio.Server) -> None:
-        add_service(BLOBS, BlobServicer(*self._parts), server)
+        add_service(BLOBS, self._build_servicer(), server)

@@ -17,7 +17,7 @@ from flobc.adapters.grpc.streaming import (
     refuse,
     require_digest,
     require_first,
-    require_held,
+    require_found,
     send,
     send_model,
     send_object,
@@ -39,7 +39,7 @@ async def send_checkpoint(
     context: grpc.aio.ServicerContext, response: Callable[..., Any], get_checkpoint: GetCheckpoint
 ) -> None:
     """Answer a call with the newest checkpoint."""
-    checkpoint = require_held(await asyncio.to_thread(get_checkpoint), "a checkpoint yet")
+    checkpoint = require_found(await asyncio.to_thread(get_checkpoint), "a checkpoint yet")
     await send_object(context, response, await asyncio.to_thread(encode, checkpoint), "the checkpoint")
 
 
@@ -69,11 +69,12 @@ class BlobServicer:
     async def GetPayload(self, request: blobs_pb2.GetPayloadRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream a payload: its header, then its chunks."""
         update = require_digest("update's id", request.update)
-        payload = require_held(await self._payloads.get(update), f"the payload of update {update.hex()[:12]}")
+        payload = require_found(await self._payloads.get(update), f"the payload of update {update.hex()[:12]}")
         if max(map(len, payload.chunks), default=0) > MAX_CHUNK_BYTES:
-            sentence = f"A chunk of this payload is above {MAX_CHUNK_BYTES} bytes; gRPC cannot transfer it."
-            await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, sentence)
+            message = f"A chunk of this payload is above {MAX_CHUNK_BYTES} bytes; gRPC cannot transfer it."
+            await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, message)
         require_first(request.first_chunk, len(payload.chunks), "chunk")
+
         await send(context, blobs_pb2.GetPayloadResponse(header=encode(payload.header)))
         for chunk in payload.chunks[request.first_chunk :]:
             await send(context, blobs_pb2.GetPayloadResponse(chunk=chunk))
@@ -83,17 +84,17 @@ class BlobServicer:
         """Stream a model."""
         digest = require_digest("model's digest", request.digest)
         # The same answer in both cases: a model that is not certified here yet is not known to be public.
-        held = await self._models.get(digest) if self._may_read(digest, request.credential) else None
-        model = require_held(held, f"model {digest.hex()[:12]}")
+        readable = await self._models.get(digest) if self._may_read(digest, request.credential) else None
+        model = require_found(readable, f"model {digest.hex()[:12]}")
+
         contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
         await send_model(context, blobs_pb2.BlobsGetModelResponse, model, contents, request.first_piece)
 
     @answering
     async def GetStep(self, request: blobs_pb2.BlobsGetStepRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream a step."""
-        await send_step(
-            context, blobs_pb2.BlobsGetStepResponse, await self._steps.get(request.digest), request.first_piece
-        )
+        step = await self._steps.get(request.digest)
+        await send_step(context, blobs_pb2.BlobsGetStepResponse, step, request.first_piece)
 
     @answering
     async def GetCheckpoint(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import functools
 import logging
@@ -84,19 +85,20 @@ V = TypeVar("V")
 SLOW_READER_S = 60.0
 """A client that accepts no data for this long is disconnected, because the server keeps a model in memory for it."""
 
-_LOG = logging.getLogger(__name__)
+logger = logging.getLogger(__name__)
 
 
-async def refuse(context: grpc.aio.ServicerContext, code: grpc.StatusCode, sentence: str) -> NoReturn:
+async def refuse(context: grpc.aio.ServicerContext, code: grpc.StatusCode, message: str) -> NoReturn:
     """End the call with an error status."""
-    await context.abort(code, sentence)
+    await context.abort(code, message)
     raise AssertionError("abort raises")
 
 
-def require_held(value: V | None, what: str) -> V:
-    """Return ``value`` if a store has it. **Raises** NotFoundError if it is None.
+def require_found(value: V | None, what: str) -> V:
+    """Return a value that was read from a store. ``what`` names it in the message.
 
-    ``what`` describes the value in the error message.
+    Raises:
+        NotFoundError: If it is None.
     """
     if value is None:
         raise NotFoundError(f"This server does not have {what}; another one may.")
@@ -122,13 +124,13 @@ def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any,
             traceback.clear_frames(error.__traceback__)
             await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
         except (TransientError, OSError) as error:
-            _LOG.warning("a store is unreachable: %s", error)
-            sentence = "This server's store is unreachable; try again or use another server."
-            await refuse(context, grpc.StatusCode.UNAVAILABLE, sentence)
+            logger.warning("a store is unreachable: %s", error)
+            message = "This server's store is unreachable; try again or use another server."
+            await refuse(context, grpc.StatusCode.UNAVAILABLE, message)
         except (DataError, RemoteProtocolError) as error:
-            _LOG.error("damaged data in a store: %s", error)
-            sentence = "This server's copy is damaged; use another server."
-            await refuse(context, grpc.StatusCode.DATA_LOSS, sentence)
+            logger.error("damaged data in a store: %s", error)
+            message = "This server's copy is damaged; use another server."
+            await refuse(context, grpc.StatusCode.DATA_LOSS, message)
         except NotFoundError as error:
             await refuse(context, grpc.StatusCode.NOT_FOUND, str(error))
         except UsageError as error:
@@ -138,33 +140,49 @@ def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any,
 
 
 def require_digest(name: str, value: bytes) -> bytes:
-    """Check a digest in a request and return it. **Raises** UsageError."""
+    """Return a digest from a request.
+
+    Raises:
+        UsageError: If it has the wrong length.
+    """
     if len(value) != DIGEST_BYTES:
         raise UsageError(f"The {name} has {len(value)} bytes instead of {DIGEST_BYTES}; send the whole digest.")
     return value
 
 
 def require_height(height: int) -> int:
-    """Check a block's height in a request and return it. **Raises** UsageError."""
+    """Return a block's height from a request.
+
+    Raises:
+        UsageError: If it is that of the genesis.
+    """
     if height < 1:
         raise UsageError("Blocks start at height 1; call GetGenesis for block 0.")
     return height
 
 
 def require_first(first: int, count: int, what: str) -> None:
-    """Check the number of the piece or chunk at which a stream should start. **Raises** UsageError."""
+    """Check the number of the piece or chunk at which a stream should start.
+
+    Raises:
+        UsageError: If there is none with this number.
+    """
     if first and first >= count:
         raise UsageError(f"There is no {what} {first}: there are {count}, numbered from 0; start at a lower number.")
 
 
 async def send(context: grpc.aio.ServicerContext, message: Any) -> None:
-    """Send a message once the client has room for it. **Raises** ReaderStalled if that takes too long."""
+    """Send a message once the client has room for it.
+
+    Raises:
+        ReaderStalled: If that takes longer than ``SLOW_READER_S``.
+    """
     try:
         async with asyncio.timeout(SLOW_READER_S):
             await context.write(message)
     except TimeoutError:
-        sentence = f"The client accepted no data for {SLOW_READER_S:.0f} s; continue at the next piece."
-        raise ReaderStalled(sentence, 1.0) from None
+        reason = f"The client accepted no data for {SLOW_READER_S:.0f} s; continue at the next piece."
+        raise ReaderStalled(reason, 1.0) from None
 
 
 async def send_object(context: grpc.aio.ServicerContext, response: Callable[..., Any], data: bytes, what: str) -> None:
@@ -181,9 +199,10 @@ async def send_model(
     contents: pieces_pb2.ModelContents,
     first: int,
 ) -> None:
-    """Stream a model: first its description, then the pieces from ``first`` on. **Shapes**: model (D,)."""
+    """Stream a model of shape (D,): first its description, then the pieces from ``first`` on."""
     await _require_size(context, 4 * model.size, MAX_MODEL_BYTES, "the model")
     require_first(first, count_pieces(4 * model.size), "piece")
+
     data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
     await send(context, response(contents=contents))
     await _send_pieces(context, response, data, first)
@@ -204,8 +223,10 @@ async def _send_pieces(
     """Stream the pieces from ``first`` on. Full pieces are serialised here, with one copy instead of four."""
     for start in range(first * PIECE_BYTES, len(data), PIECE_BYTES):
         piece = data[start : start + PIECE_BYTES]
-        is_full = len(piece) == PIECE_BYTES
-        await send(context, _compute_prefix(response) + piece if is_full else response(piece=bytes(piece)))
+        if len(piece) == PIECE_BYTES:
+            await send(context, _compute_prefix(response) + piece)
+        else:
+            await send(context, response(piece=bytes(piece)))
 
 
 @functools.cache
@@ -216,8 +237,8 @@ def _compute_prefix(response: Callable[..., Any]) -> bytes:
 
 async def _require_size(context: grpc.aio.ServicerContext, size_bytes: int, limit: int, what: str) -> None:
     if size_bytes > limit:
-        sentence = f"The size of {what} is {size_bytes} bytes, above {limit}; gRPC cannot transfer it."
-        await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, sentence)
+        message = f"The size of {what} is {size_bytes} bytes, above {limit}; gRPC cannot transfer it."
+        await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, message)
 
 
 POLL_S = 1.0
@@ -235,15 +256,18 @@ class SharedReads(Generic[V]):
         self._reads: dict[bytes, asyncio.Task[V | None]] = {}
 
     async def get(self, digest: bytes) -> V | None:
-        """Return the value, or None. **Raises** the errors of the store."""
+        """Return the value, or None. Errors of the store reach every reader that waits."""
         value = self._values.get(digest)
         if value is not None:
             return value
+
         read = self._reads.get(digest)
         if read is None:
-            read = self._reads[digest] = asyncio.create_task(asyncio.to_thread(self._read, digest))
+            read = asyncio.create_task(asyncio.to_thread(self._read, digest))
+            self._reads[digest] = read
             read.add_done_callback(lambda _: self._reads.pop(digest))
-        value = await asyncio.shield(read)
+
+        value = await asyncio.shield(read)  # a client that disconnects must not cancel the read of the others
         if value is not None:
             self._values[digest] = value
         return value
@@ -262,9 +286,14 @@ class SharedSteps:
         return None if step is None else memoryview(step)  # bytes have no weak references
 
     async def get(self, digest: bytes) -> memoryview:
-        """Return a step. **Raises** UsageError, NotFoundError, and the errors of the store."""
+        """Return a step.
+
+        Raises:
+            UsageError: If the digest has the wrong length.
+            NotFoundError: If the store lacks the step.
+        """
         step = await self._reads.get(require_digest("step's digest", digest))
-        self._last = require_held(step, f"step {digest.hex()[:12]}")
+        self._last = require_found(step, f"step {digest.hex()[:12]}")
         return self._last
 
 
@@ -275,7 +304,7 @@ class CertifiedBlocks:
         self._blocks = blocks
         self._encoded: dict[int, asyncio.Task[bytes | None]] = {}
         self._head = 0
-        self._away: TransientError | None = None
+        self._outage: TransientError | None = None
         self._stopped = False
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
@@ -286,19 +315,19 @@ class CertifiedBlocks:
             self._wake.clear()
             try:
                 head = await asyncio.to_thread(lambda: self._blocks.height)
-                away = None
+                outage = None
             except (FlobcError, OSError) as error:  # also permanent ones, because a wrong password may be corrected
                 head = self._head
-                away = TransientError(f"The block store is unreachable: {error}.", POLL_S)
-            if head > self._head or (away is None) != (self._away is None):
+                outage = TransientError(f"The block store is unreachable: {error}.", POLL_S)
+
+            if head > self._head or (outage is None) != (self._outage is None):
                 self._head = max(head, self._head)
-                self._away = away
+                self._outage = outage
                 self._announce()
-            try:
+
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):
                     await self._wake.wait()
-            except TimeoutError:
-                continue
 
     def notify(self, height: int) -> None:
         """Check the store at once, because it may have the block at this height."""
@@ -314,11 +343,12 @@ class CertifiedBlocks:
     async def wait_for(self, height: int) -> bool:
         """Wait until the store has the block at this height. Return False if the server stops first.
 
-        **Raises** TransientError while the store is unreachable, so that the client can switch to another server.
+        Raises:
+            TransientError: While the store is unreachable, so that the client can switch to another server.
         """
         while not self._stopped:
-            if self._away is not None:
-                raise self._away
+            if self._outage is not None:
+                raise self._outage
             if height <= self._head:
                 return True
             await self._changed.wait()
@@ -329,11 +359,12 @@ class CertifiedBlocks:
         return await asyncio.to_thread(lambda: self._blocks.height)
 
     async def get(self, height: int) -> bytes | None:
-        """Return the encoded header and certificate at this height, or None. **Raises** the errors of the store."""
+        """Return the encoded header and certificate at this height, or None. Errors of the store pass through."""
         read = self._encoded.get(height)
         if read is None:
-            read = self._encoded[height] = asyncio.create_task(asyncio.to_thread(self._read, height))
-            read.add_done_callback(lambda done: self._forget(height, done))
+            read = asyncio.create_task(asyncio.to_thread(self._read, height))
+            self._encoded[height] = read
+            read.add_done_callback(lambda done: self._evict(height, done))
         return await asyncio.shield(read)
 
     def _read(self, height: int) -> bytes | None:
@@ -342,7 +373,8 @@ class CertifiedBlocks:
             raise DataError(f"The store returned block {block.height} instead of block {height}; rebuild the store.")
         return None if block is None else encode_certified(block)
 
-    def _forget(self, height: int, done: asyncio.Task[bytes | None]) -> None:
+    def _evict(self, height: int, done: asyncio.Task[bytes | None]) -> None:
+        """Remove a read that gave no block from the cache, and then the oldest reads above the limit."""
         if done.cancelled() or done.exception() is not None or done.result() is None:
             self._encoded.pop(height, None)
         while len(self._encoded) > CACHED_BLOCKS:

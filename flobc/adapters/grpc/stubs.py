@@ -58,6 +58,7 @@ def add_service(service: Any, servicer: object, server: grpc.aio.Server) -> None
             handlers[method.name] = grpc.unary_stream_rpc_method_handler(_start_at_once(answer), read, _serialise)
         else:
             handlers[method.name] = grpc.unary_unary_rpc_method_handler(answer, read, _serialise)
+
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, handlers),))
 
 
