@@ -25,7 +25,9 @@ from flobc.errors import DataError
 def open_regular(path: Path) -> IO[bytes]:
     """Open a file for reading. Links and pipes are rejected, because another person's run may contain malicious ones.
 
-    **Raises** DataError if ``path`` is not a regular file, FileNotFoundError if it does not exist.
+    Raises:
+        DataError: If ``path`` is not a regular file.
+        FileNotFoundError: If it does not exist.
     """
     return os.fdopen(_open_descriptor(path), "rb")
 
@@ -37,11 +39,13 @@ def _open_unbuffered(path: Path | str) -> IO[bytes]:
 
 def _open_descriptor(path: Path | str) -> int:
     try:
+        # Without O_NONBLOCK, opening a pipe would wait for a writer.
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError as error:
         if error.errno == errno.ELOOP:
             raise DataError(f"{path} is a link, not a file; replace it by the file itself.") from error
         raise
+
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise DataError(f"{path} is not a regular file; restore it from a copy.")
@@ -51,7 +55,8 @@ def _open_descriptor(path: Path | str) -> int:
 def read_regular(path: Path, limit_bytes: int) -> bytes | None:
     """Return a file's contents, or None if there is none.
 
-    **Raises** DataError if it is not a regular file, or longer than ``limit_bytes``.
+    Raises:
+        DataError: If it is not a regular file, or longer than ``limit_bytes``.
     """
     try:
         with _open_unbuffered(path) as file:
@@ -61,7 +66,11 @@ def read_regular(path: Path, limit_bytes: int) -> bytes | None:
 
 
 def measure_open(file: IO[bytes], path: Path | str, limit_bytes: int) -> int:
-    """Return an open file's size in bytes. **Raises** DataError if it is longer than ``limit_bytes``."""
+    """Return an open file's size in bytes. ``path`` is its name for the message.
+
+    Raises:
+        DataError: If it is longer than ``limit_bytes``.
+    """
     size_bytes = os.fstat(file.fileno()).st_size
     if size_bytes > limit_bytes:
         raise DataError(f"{path} has {size_bytes} bytes, more than the {limit_bytes} allowed; restore it from a copy.")
@@ -69,17 +78,22 @@ def measure_open(file: IO[bytes], path: Path | str, limit_bytes: int) -> int:
 
 
 def read_open(file: IO[bytes], path: Path, limit_bytes: int) -> bytes:
-    """Return an open file's contents. **Raises** DataError if it is longer than ``limit_bytes``."""
+    """Return an open file's contents. ``path`` is its name for the message.
+
+    Raises:
+        DataError: If it is longer than ``limit_bytes``.
+    """
     measure_open(file, path, limit_bytes)
     return file.read()
 
 
-def begin_new(beside: Path) -> IO[bytes]:
+def begin_new(temporary: Path) -> IO[bytes]:
     """Create a new file and open it for writing.
 
-    **Raises** FileExistsError if the name exists, so a malicious link is never followed.
+    Raises:
+        FileExistsError: If the name exists. So a malicious link is never followed.
     """
-    return beside.open("xb")
+    return temporary.open("xb")
 
 
 @contextlib.contextmanager
@@ -88,24 +102,29 @@ def replace_atomically(
 ) -> Iterator[IO[bytes]]:
     """Context manager: open a temporary file, which replaces ``path`` if the ``with`` block succeeds.
 
-    Readers see either the old file or the complete new file, even after a crash. Without ``flush``, a power failure may
-    leave a file of the right length with wrong contents, so readers must be able to detect that. ``begin`` opens the
-    temporary file.
+    Readers see either the old file or the complete new file, even after a crash.
 
-    **Raises** OSError. The temporary file is removed in any case.
+    Args:
+        path: The file to create or replace. A missing directory is created.
+        flush: Whether to wait for the disk. Otherwise a power failure may leave a file of the right length with wrong
+            contents, so readers must be able to detect that.
+        begin: Opens the temporary file at the given path.
+
+    Raises:
+        OSError: If the file cannot be written. The temporary file is removed in any case.
     """
-    beside = path.with_name(_name_temporary(path.name))
+    temporary = path.with_name(_name_temporary(path.name))
     try:
-        with _begin_anyway(beside, begin) as file:
+        with _open_temporary(temporary, begin) as file:
             yield file
             file.flush()
             if flush:
                 os.fsync(file.fileno())
-            os.replace(beside, path)
+            os.replace(temporary, path)
         if flush:
             sync_directory(path.parent)
     except BaseException:
-        beside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
 
 
@@ -114,18 +133,27 @@ def _name_temporary(name: str) -> str:
     return f".{name}.{os.getpid()}.{threading.get_ident()}.part"
 
 
-def _begin_anyway(beside: Path, begin: Callable[[Path], IO[bytes]]) -> IO[bytes]:
+def _open_temporary(temporary: Path, begin: Callable[[Path], IO[bytes]]) -> IO[bytes]:
     """Open a temporary file, even if its directory is missing or a killed process has left a file of this name."""
     try:
-        return begin(beside)
+        return begin(temporary)
     except (FileNotFoundError, FileExistsError):
-        beside.parent.mkdir(parents=True, exist_ok=True)
-        beside.unlink(missing_ok=True)
-        return begin(beside)
+        temporary.parent.mkdir(parents=True, exist_ok=True)
+        temporary.unlink(missing_ok=True)
+        return begin(temporary)
 
 
 def write_atomically(path: Path, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
-    """Write ``pieces`` to ``path``, completely or not at all (see ``replace_atomically``). **Raises** OSError."""
+    """Write a file completely or not at all.
+
+    Args:
+        path: The file to create or replace. A missing directory is created.
+        pieces: Its contents, in order.
+        flush: Whether to wait for the disk; see ``replace_atomically``.
+
+    Raises:
+        OSError: If the file cannot be written.
+    """
     with replace_atomically(path, flush=flush) as file:
         for piece in pieces:
             file.write(piece)
@@ -168,25 +196,34 @@ class RecycledFiles:
         self._last_reused = 0
 
     def write(self, path: Path | str, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
-        """Write ``pieces`` to ``path``, completely or not at all (see ``replace_atomically``). **Raises** OSError."""
+        """Write a file as ``write_atomically`` does, but in the space of a deleted one if it is large.
+
+        Raises:
+            OSError: If the file cannot be written.
+        """
         pieces = list(pieces)
         if sum(map(len, pieces)) < SMALLEST_REUSED_BYTES:
             if flush or not _write_quickly(os.fspath(path), pieces):
                 write_atomically(Path(path), [b"".join(pieces)], flush=flush)
             return
+
         with replace_atomically(Path(path), flush=flush, begin=self._begin) as file:
-            os.ftruncate(file.fileno(), _write_together(file.fileno(), pieces))
+            size_bytes = _write_together(file.fileno(), pieces)
+            os.ftruncate(file.fileno(), size_bytes)  # the reused file may have been longer
 
     def open(self, path: Path | str) -> IO[bytes] | None:
         """Open a file and lock it, so that its contents do not change until it is closed. Return None if there is none.
 
-        **Raises** DataError if it is not a regular file.
+        Raises:
+            DataError: If it is not a regular file.
         """
         while True:
             try:
                 file = _open_unbuffered(path)
             except FileNotFoundError:
                 return None
+
+            # Until it is locked, another process may drop and reuse it. Then look for the name again.
             fcntl.flock(file, fcntl.LOCK_SH)
             if _is_at(file, path):
                 return file
@@ -195,7 +232,8 @@ class RecycledFiles:
     def read(self, path: Path, limit_bytes: int) -> bytes | None:
         """Return a file's contents, or None if there is none.
 
-        **Raises** DataError if it is not a regular file, or longer than ``limit_bytes``.
+        Raises:
+            DataError: If it is not a regular file, or longer than ``limit_bytes``.
         """
         file = self.open(path)
         if file is None:
@@ -211,23 +249,35 @@ class RecycledFiles:
             else:
                 os.replace(path, self._slots[next(self._turn) % SLOTS])
 
-    def _begin(self, beside: Path) -> IO[bytes]:
+    def _begin(self, temporary: Path) -> IO[bytes]:
         """Open a temporary file for writing. Reuse a deleted file that no process reads, or else create a new file."""
         first = self._last_reused + 1  # ``drop`` fills the slots in turn, so this one is most likely to have a file
         for number in range(first, first + SLOTS):
             try:
-                os.rename(self._slots[number % SLOTS], beside)
+                os.rename(self._slots[number % SLOTS], temporary)
             except FileNotFoundError:
                 continue
             self._last_reused = number
-            with contextlib.ExitStack() as stack:
-                file = stack.enter_context(os.fdopen(os.open(beside, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC), "wb"))
-                with contextlib.suppress(BlockingIOError):
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    stack.pop_all()
-                    return file
-            beside.unlink()
-        return begin_new(beside)
+
+            file = _open_unless_locked(temporary)
+            if file is not None:
+                return file
+            temporary.unlink()  # a reader still has it open
+
+        return begin_new(temporary)
+
+
+def _open_unless_locked(path: Path) -> IO[bytes] | None:
+    """Open a file for overwriting and lock it. Return None if a reader has locked it."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    with contextlib.ExitStack() as stack:
+        file = stack.enter_context(os.fdopen(descriptor, "wb"))
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return None
+        stack.pop_all()
+        return file
 
 
 def _write_quickly(path: str, pieces: list[bytes | memoryview]) -> bool:
@@ -236,14 +286,15 @@ def _write_quickly(path: str, pieces: list[bytes | memoryview]) -> bool:
     Return whether that worked. If not, ``write_atomically`` cleans up, and reports the cause.
     """
     directory, name = os.path.split(path)
-    beside = os.path.join(directory, _name_temporary(name))
+    temporary = os.path.join(directory, _name_temporary(name))
+
     try:
-        descriptor = os.open(beside, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o666)
+        descriptor = os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o666)
         try:
             _write_together(descriptor, pieces.copy())
         finally:
             os.close(descriptor)
-        os.replace(beside, path)
+        os.replace(temporary, path)
     except OSError:
         return False
     return True
@@ -254,6 +305,8 @@ def _write_together(descriptor: int, pieces: list[bytes | memoryview]) -> int:
     size_bytes = sum(map(len, pieces))
     while pieces:
         written = os.writev(descriptor, pieces[:_PIECES_PER_WRITE])
+
+        # The call may have written only a part, and have stopped in the middle of a piece.
         while pieces and len(pieces[0]) <= written:
             written -= len(pieces.pop(0))
         if written:

@@ -42,11 +42,16 @@ class FileReadingKeys:
             names = os.listdir(self._directory)  # this runs for each trainer, and ``glob`` takes ten times as long
         except FileNotFoundError:
             return []
+
         own = [name for name in names if name.startswith(self._prefix) and name.endswith(".key")]
         return sorted((int(name.removeprefix(self._prefix).removesuffix(".key")) for name in own), reverse=True)
 
     def create(self, number: int) -> bytes:
-        """Return the public key with this number; create and store it if there is none. **Raises** OSError."""
+        """Return the public key with this number; create and store it if there is none.
+
+        Raises:
+            OSError: If a new key cannot be written.
+        """
         path = self._path(number)
         if not path.exists():
             with replace_atomically(path, begin=_begin_private) as file:
@@ -54,7 +59,11 @@ class FileReadingKeys:
         return load_key_file(path).public_key
 
     def load(self) -> list[Identity]:
-        """Return all stored keys of the chain, newest first. **Raises** DataError if a file is damaged."""
+        """Return all stored keys of the chain, newest first.
+
+        Raises:
+            DataError: If a file is damaged.
+        """
         keys = []
         for number in self._list_numbers():
             path = self._path(number)
@@ -66,7 +75,11 @@ class FileReadingKeys:
         return keys
 
     def drop(self, below: int) -> None:
-        """Delete the keys with lower numbers. **Raises** OSError."""
+        """Delete the keys with lower numbers, durably.
+
+        Raises:
+            OSError: If a file cannot be deleted.
+        """
         old = [number for number in self._list_numbers() if number < below]
         for number in old:
             self._path(number).unlink(missing_ok=True)
@@ -86,7 +99,8 @@ class StoredSecret(NamedTuple):
 class FileSecrets:
     """Text files with one secret in each line. Several processes may add secrets at once.
 
-    An incomplete line, left by a power failure, is skipped. A secret may be stored several times.
+    An incomplete line, left by a power failure, is skipped. A secret may be stored several times. Every method raises
+    OSError if the disk fails.
     """
 
     def __init__(self, directory: Path, chain: bytes) -> None:
@@ -97,9 +111,10 @@ class FileSecrets:
     def put(self, header: UpdateHeader, secret: bytes) -> None:
         """Store an update's secret."""
         fields = (header.update_id.hex(), header.trainer.hex(), str(header.base_height), secret.hex())
+        line = f"\n{' '.join(fields)}\n".encode()  # the first line break ends an incomplete line
+
         path = f"{self._directory}/{self._prefix}{header.base_height // BASES_PER_FILE:06d}.secrets"
         flags = os.O_CREAT | os.O_APPEND | os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC
-        line = f"\n{' '.join(fields)}\n".encode()  # the first line break ends an incomplete line
         descriptor = os.open(path, flags, _OWNER_ONLY)
         try:
             if os.write(descriptor, line) != len(line):
@@ -108,7 +123,7 @@ class FileSecrets:
             os.close(descriptor)
 
     def flush(self) -> None:
-        """Flush all files that have grown since the last call. **Raises** OSError."""
+        """Flush all files that have grown since the last call."""
         for path in self._directory.glob(f"{self._prefix}*.secrets"):
             with open_regular(path) as file:
                 size_bytes = os.fstat(file.fileno()).st_size
@@ -122,8 +137,6 @@ class FileSecrets:
         """Delete the secrets of the updates for whose trainer and base height ``is_forgotten`` returns True.
 
         Lines are overwritten with spaces, so other processes may add secrets at the same time.
-
-        **Raises** OSError.
         """
         for path in self._directory.glob(f"{self._prefix}*.secrets"):
             with path.open("r+b", buffering=0) as file, open_regular(path) as lines:
@@ -136,19 +149,19 @@ class FileSecrets:
                 os.fsync(file.fileno())
 
     def drop_all(self) -> None:
-        """Delete the secrets of all chains in the directory. **Raises** OSError."""
+        """Delete the secrets of all chains in the directory."""
         for path in self._directory.glob("*.secrets"):
             path.unlink(missing_ok=True)
 
     def list_all(self) -> Iterator[StoredSecret]:
-        """Yield all stored secrets. Some may come several times. **Raises** OSError."""
+        """Yield all stored secrets. Some may come several times."""
         for path in sorted(self._directory.glob(f"{self._prefix}*.secrets")):
             with open_regular(path) as file:
                 yield from filter(None, map(_decode_line, file))
 
 
-def _begin_private(beside: Path) -> IO[bytes]:
-    return os.fdopen(os.open(beside, os.O_CREAT | os.O_EXCL | os.O_WRONLY, _OWNER_ONLY), "wb")
+def _begin_private(temporary: Path) -> IO[bytes]:
+    return os.fdopen(os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, _OWNER_ONLY), "wb")
 
 
 def _decode_owner(line: bytes) -> tuple[bytes, int] | None:

@@ -16,7 +16,8 @@ _MAX_LOCK_BYTES = 32
 def lock_directory(root: Path) -> IO[str]:
     """Lock the directory for this process until the returned file is closed.
 
-    **Raises** UsageError if another process has locked it.
+    Raises:
+        UsageError: If another process has locked it.
     """
     file = (root / "lock").open("a+")
     try:
@@ -26,6 +27,8 @@ def lock_directory(root: Path) -> IO[str]:
         holder = file.read().strip() or "unknown"
         file.close()
         raise _build_in_use_error(root, holder) from error
+
+    # The id is only for messages. The lock ends with the process, but the file stays.
     file.seek(0)
     file.truncate()
     file.write(str(os.getpid()))
@@ -48,7 +51,11 @@ def find_holder(root: Path) -> int | None:
 
 
 def validate_unused(root: Path) -> None:
-    """Check that no process uses the directory. **Raises** UsageError."""
+    """Check that no process uses the directory.
+
+    Raises:
+        UsageError: If a process has locked it.
+    """
     holder = find_holder(root)
     if holder is not None:
         raise _build_in_use_error(root, str(holder))

@@ -19,7 +19,9 @@ _OWNER_ONLY = 0o600
 def create_key_file(path: Path) -> Identity:
     """Create a new random key, write it to ``path`` with mode 0600 and return its identity.
 
-    **Raises** UsageError if the file exists, DataError if it cannot be written.
+    Raises:
+        UsageError: If the file exists.
+        DataError: If it cannot be written.
     """
     seed = secrets.token_bytes(SEED_BYTES)
     create_private_file(path, "key", encode_key(seed))
@@ -29,10 +31,12 @@ def create_key_file(path: Path) -> Identity:
 def ensure_unused_key(path: Path) -> None:
     """Create a key file unless it exists. A new one gets a mark that says that it has signed nothing yet.
 
-    **Raises** DataError if it cannot be written.
+    Raises:
+        DataError: If it cannot be written.
     """
     if path.exists():
         return
+
     unfinished = path.with_name(f"{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -65,11 +69,16 @@ def encode_key(seed: bytes) -> str:
 
 
 def create_private_file(path: Path, what: str, text: str) -> None:
-    """Write ``text`` to a new file with mode 0600.
+    """Write a new file with mode 0600.
 
-    Error messages use the word ``what`` for the file, for instance "key".
+    Args:
+        path: Where to write it. The directory must exist.
+        what: The word for the file in error messages, for instance "key".
+        text: Its contents, in ASCII.
 
-    **Raises** UsageError if the file exists, DataError if it cannot be written.
+    Raises:
+        UsageError: If the file exists.
+        DataError: If it cannot be written.
     """
     try:
         handle = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, _OWNER_ONLY)
@@ -80,6 +89,7 @@ def create_private_file(path: Path, what: str, text: str) -> None:
         ) from error
     except OSError as error:
         raise DataError(f"Cannot write the {what} file {path}: {error.strerror}; choose another place.") from error
+
     try:
         with os.fdopen(handle, "w", encoding="ascii") as file:
             os.fchmod(file.fileno(), _OWNER_ONLY)  # regardless of the umask
@@ -94,7 +104,8 @@ def create_private_file(path: Path, what: str, text: str) -> None:
 def load_key_file(path: Path) -> Identity:
     """Return the identity in a key file. Error messages never quote the file, because it is secret.
 
-    **Raises** DataError if the file is missing, unreadable or not a key file.
+    Raises:
+        DataError: If the file is missing, unreadable or not a key file.
     """
     try:
         with path.open("rb") as file:
@@ -103,9 +114,11 @@ def load_key_file(path: Path) -> Identity:
         raise DataError(f"There is no key file {path}; make one with: flobc ops member keygen {path}") from error
     except OSError as error:
         raise DataError(f"Cannot read the key file {path}: {error.strerror}; check its permissions.") from error
+
     line = content.decode("ascii", errors="replace").strip()
     if not line.startswith(_PREFIX):
         raise DataError(f"{path} is not a key file: expected a line that begins with {_PREFIX!r}; check the path.")
+
     digits = line.removeprefix(_PREFIX)
     try:
         seed = bytes.fromhex(digits)

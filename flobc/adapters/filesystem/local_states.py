@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import NamedTuple
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.errors import DataError
@@ -16,10 +17,20 @@ from flobc.errors import DataError
 _NAME = re.compile(r"round-(\d+)-(\d+)\.state")
 
 
-class FileLocalStates:
-    """A :class:`~flobc.ports.stores.LocalStateStore` in a directory.
+class _StateFile(NamedTuple):
+    """The state that the ``k``-th training of round ``number`` left."""
 
-    Without ``flush``, a power failure may damage it.
+    number: int
+    k: int
+    path: Path
+
+
+class FileLocalStates:
+    """Implements the port ``LocalStateStore`` in a directory. Every method raises DataError if the disk fails.
+
+    Args:
+        directory: Gets a folder for each trainer, and one for the evaluations.
+        flush: Whether writes wait for the disk. Otherwise a power failure may damage the newest files.
     """
 
     def __init__(self, directory: Path, *, flush: bool = True) -> None:
@@ -27,30 +38,32 @@ class FileLocalStates:
         self._flush = flush
 
     def read(self, trainer: int, number: int, k: int = 0) -> bytes:
-        """Return the state that the last earlier training left, or no bytes. **Raises** DataError."""
+        """Return the state that the last earlier training left, or no bytes."""
         folder = self._directory / f"trainer-{trainer}"
         try:
             earlier = _list_earlier(folder, number, k)
-            return earlier[-1][1].read_bytes() if earlier else b""
+            return earlier[-1].path.read_bytes() if earlier else b""
         except OSError as error:
             raise DataError(f"Cannot read a trainer's state in {folder} ({error}); check the disk.") from error
 
     def write(self, trainer: int, number: int, k: int, state: bytes) -> None:
-        """Store a training's state, and delete the states that are no longer needed. **Raises** DataError."""
+        """Store a training's state, and delete the states that are no longer needed."""
         folder = self._directory / f"trainer-{trainer}"
         try:
             earlier = _list_earlier(folder, number, k)
             if not (state or earlier):
                 return
             self._write(folder / f"round-{number}-{k}.state", state)
-            # A repeated round starts from the last state of the round before.
-            for path in [path for (before, _), path in earlier if before < number][:-1]:
+
+            # A repeated round starts from the last state of the round before, so that one stays.
+            of_earlier_rounds = [stored.path for stored in earlier if stored.number < number]
+            for path in of_earlier_rounds[:-1]:
                 path.unlink(missing_ok=True)
         except OSError as error:
             raise DataError(f"Cannot store a trainer's state in {folder} ({error}); free disk space.") from error
 
     def read_feedback(self, height: int) -> bytes | None:
-        """Return the results for the model of this height, or None if none are stored. **Raises** DataError."""
+        """Return the results for the model of this height, or None if none are stored."""
         path = self._get_feedback_path(height)
         try:
             return path.read_bytes() if path.exists() else None
@@ -58,7 +71,7 @@ class FileLocalStates:
             raise DataError(f"Cannot read an evaluation in {self._directory} ({error}); check the disk.") from error
 
     def write_feedback(self, height: int, results: bytes) -> None:
-        """Store the results for the model of this height. **Raises** DataError."""
+        """Store the results for the model of this height."""
         try:
             self._write(self._get_feedback_path(height), results)
         except OSError as error:
@@ -72,7 +85,14 @@ class FileLocalStates:
         write_atomically(path, [contents], flush=self._flush)
 
 
-def _list_earlier(folder: Path, number: int, k: int) -> list[tuple[tuple[int, int], Path]]:
-    matches = ((_NAME.fullmatch(path.name), path) for path in folder.glob("*.state"))
-    stored = (((int(match[1]), int(match[2])), path) for match, path in matches if match)
-    return sorted(item for item in stored if item[0] < (number, k))
+def _list_earlier(folder: Path, number: int, k: int) -> list[_StateFile]:
+    """Return the states of the trainings before this one, oldest first."""
+    earlier = []
+    for path in folder.glob("*.state"):
+        match = _NAME.fullmatch(path.name)
+        if match is None:
+            continue
+        stored = _StateFile(int(match[1]), int(match[2]), path)
+        if (stored.number, stored.k) < (number, k):
+            earlier.append(stored)
+    return sorted(earlier)

@@ -16,25 +16,32 @@ MAX_UNFINISHED_S = 86_400.0
 
 
 class FolderStore:
-    """Stores files in a folder. The first write creates the folder."""
+    """Stores files in a folder. The first write creates the folder.
+
+    Every method raises UsageError if the folder cannot be read or written.
+    """
 
     def __init__(self, root: Path) -> None:
         self.name = str(root)
         self._root = root
 
     def list_names(self) -> list[str]:
-        """Return the names of all files, in ascending order. **Raises** UsageError if the folder cannot be read."""
+        """Return the names of all files, in ascending order."""
         with self._translating_errors("read"):
             return sorted(path.name for path in self._root.iterdir()) if self._root.exists() else []
 
     def open(self, name: str) -> IO[bytes]:
-        """Open a file for reading. **Raises** DataError if it is not a regular file, UsageError if it is unreadable."""
+        """Open a file for reading.
+
+        Raises:
+            DataError: If it is missing, or not a regular file.
+        """
         with self._translating_errors("read"):
             return open_regular(self._root / name)
 
     @contextmanager
     def writing(self, name: str) -> Iterator[IO[bytes]]:
-        """Context manager: yield a file that appears as ``name`` at the end. **Raises** UsageError if that fails."""
+        """Context manager: yield a file that appears as ``name`` at the end."""
         with self._translating_errors("write"):
             self._remove_unfinished()
             with replace_atomically(self._root / name) as file:

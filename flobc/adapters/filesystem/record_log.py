@@ -33,12 +33,18 @@ def frame_record(record: bytes) -> bytes:
 
 
 class LogReader:
-    """Reads the records of a log file, up to ``size_bytes``. The caller must close ``file``.
+    """Iterates over the records of a log file.
 
-    A crash or a write in progress may leave an incomplete record at the end of the file. The reader skips this
-    incomplete record, and stores its length in ``torn_bytes``.
+    A crash or a write in progress may leave an incomplete record at the end of the file, which the reader skips.
+    Iterating raises DataError if the file is damaged anywhere else.
 
-    Reading **raises** DataError if the file is damaged anywhere else.
+    Args:
+        file: The log, at its start. The caller must close it.
+        size_bytes: How far to read. A writer may have appended more meanwhile.
+        name: What messages call the file.
+
+    Attributes:
+        torn_bytes: The length of the skipped record, once the iteration has ended.
     """
 
     def __init__(self, file: IO[bytes], size_bytes: int, name: object) -> None:
@@ -55,6 +61,7 @@ class LogReader:
             # A malicious log may claim a record of 4 GiB, so read nothing that is longer than any tail.
             wanted = 0 if length > _MAX_TAIL_BYTES else min(length, self._size_bytes - offset - len(head))
             record = self._file.read(wanted)
+
             if not _is_whole(head, record):
                 self._validate_tail(head + record, offset)
                 return
@@ -62,16 +69,19 @@ class LogReader:
             offset += _HEADER_BYTES + length
 
     def _validate_tail(self, begun: bytes, offset: int) -> None:
+        """Check that all from ``offset`` on is one interrupted write, of which ``begun`` has been read."""
         size = self._size_bytes - offset
-        actual = f"{size} bytes follow, more than an interrupted write leaves"
-        if size <= _MAX_TAIL_BYTES:
-            tail = begun + self._file.read(size - len(begun))
-            if not _has_whole_record(tail):
-                self.torn_bytes = len(tail)
-                return
-            actual = "complete records follow"
-        raise DataError(
-            f"The log {self._name} is damaged at byte {offset}, and {actual}; "
+        if size > _MAX_TAIL_BYTES:
+            raise self._build_damage_error(offset, f"{size} bytes follow, more than an interrupted write leaves")
+
+        tail = begun + self._file.read(size - len(begun))
+        if _has_whole_record(tail):
+            raise self._build_damage_error(offset, "complete records follow")
+        self.torn_bytes = len(tail)
+
+    def _build_damage_error(self, offset: int, finding: str) -> DataError:
+        return DataError(
+            f"The log {self._name} is damaged at byte {offset}, and {finding}; "
             "restore the file from a copy or start a new run in another directory."
         )
 
@@ -108,10 +118,7 @@ def _has_whole_record(tail: bytes) -> bool:
 
 
 def _write_whole(file: FileIO, frame: bytes) -> None:
-    """Write a complete frame or nothing. **Raises** OSError, for instance if the disk is full.
-
-    A partial frame would make all later records unreadable.
-    """
+    """Write a complete frame or nothing, also on a full disk. A partial one would make later records unreadable."""
     start = os.fstat(file.fileno()).st_size
     left = memoryview(frame)
     try:
@@ -123,11 +130,12 @@ def _write_whole(file: FileIO, frame: bytes) -> None:
 
 
 class FileLog:
-    """A record log in a file.
+    """A record log in a file. An incomplete record at the end of the file is cut off.
 
     ``append`` gives a record to the operating system, and ``sync`` flushes all records to disk.
 
-    An incomplete record at the end of the file is cut off. **Raises** DataError if the file is damaged anywhere else.
+    Raises:
+        DataError: If the file is damaged anywhere but at its end.
     """
 
     def __init__(self, path: Path) -> None:
@@ -138,6 +146,7 @@ class FileLog:
                 reader = LogReader(file, path.stat().st_size, path)
                 self._records.extend(reader)
                 torn_bytes = reader.torn_bytes
+
         path.parent.mkdir(parents=True, exist_ok=True)
         self._file = path.open("ab", buffering=0)
         sync_directory(path.parent)
@@ -179,15 +188,20 @@ class FileLastHeader:
     def save(self, header: UpdateHeader) -> None:
         """Store ``header`` durably, unless a newer one is stored."""
         with self._lock:
-            held = self.load()
-            if held is None or (held.base_height, held.k) < (header.base_height, header.k):
+            stored = self.load()
+            if stored is None or (stored.base_height, stored.k) < (header.base_height, header.k):
                 write_atomically(self._path, [encode_record(header)])
 
     def load(self) -> UpdateHeader | None:
-        """Return the stored header, or None. **Raises** DataError if the file is damaged."""
+        """Return the stored header, or None.
+
+        Raises:
+            DataError: If the file is damaged, or belongs to another trainer or chain.
+        """
         data = read_regular(self._path, MAX_RECORD_BYTES)
         if data is None:
             return None
+
         try:
             header = decode_record(data)
         except RemoteProtocolError as error:
@@ -195,6 +209,7 @@ class FileLastHeader:
                 f"The file {self._path} is damaged ({error}). Remove it while the updates topic is reachable; the "
                 "trainer then reads its last update from the topic."
             ) from error
+
         if not isinstance(header, UpdateHeader) or (header.chain, header.trainer) != (self._chain, self.trainer):
             raise DataError(f"The file {self._path} has no header of this trainer on this chain; restore it.")
         return header

@@ -21,9 +21,12 @@ _RUNNING = "running"
 
 @contextmanager
 def mark_running(root: Path) -> Iterator[None]:
-    """Context manager: hold the lock that ``has_ended`` tests, which even a killed site releases. **Raises** OSError.
+    """Context manager: hold the lock that ``has_ended`` tests, which even a killed site releases.
 
     The file is a new one, so a command that tests the old one cannot keep the site from starting.
+
+    Raises:
+        OSError: If the file cannot be created or locked.
     """
     path = root / PUBLIC / f".{_RUNNING}"
     path.parent.mkdir(exist_ok=True)
@@ -34,7 +37,10 @@ def mark_running(root: Path) -> Iterator[None]:
 
 
 class SiteFiles:
-    """Implements the ports ``Inbox`` and ``SiteClient`` on one machine. All methods **raise** DataError."""
+    """Implements the ports ``Inbox`` and ``SiteClient`` on one machine.
+
+    Its methods raise DataError if this user may not read or write a file.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -49,10 +55,11 @@ class SiteFiles:
             if path.is_dir() and not path.is_symlink():
                 continue
             try:
-                if (request := read_regular(path, _MAX_REQUEST_BYTES)) is not None:
-                    requests[path.name] = request
+                request = read_regular(path, _MAX_REQUEST_BYTES)
             except (DataError, OSError):
-                requests[path.name] = b""
+                request = b""
+            if request is not None:
+                requests[path.name] = request
         return requests
 
     def find_owner(self, queue: Queue, name: str) -> str | None:
@@ -66,27 +73,27 @@ class SiteFiles:
             return None
 
     def get_user(self) -> str:
-        """Return the user behind the account.
-
-        A request's file already names the account, so this is who has borrowed it.
-        """
+        """Return the user who acts through ``sudo``, if any. A request's file already names the account."""
         return os.environ.get("SUDO_USER", "")
 
     def remove(self, queue: Queue, name: str) -> None:
         """Delete a request's file."""
-        with _using(path := self._root / REQUESTS / queue / name, "remove"):
+        path = self._root / REQUESTS / queue / name
+        with _using(path, "remove"):
             path.unlink(missing_ok=True)
 
     retract = remove
 
     def submit(self, queue: Queue, name: str, request: bytes) -> None:
         """Write a request into its queue's folder."""
-        with _using(path := self._root / REQUESTS / queue / name, "write"):
+        path = self._root / REQUESTS / queue / name
+        with _using(path, "write"):
             write_atomically(path, [request])
 
     def read(self, name: str) -> bytes | None:
         """Return a file that the site has published, or None."""
-        with _using(path := self._root / PUBLIC / name, "read"):
+        path = self._root / PUBLIC / name
+        with _using(path, "read"):
             return path.read_bytes() if path.exists() else None
 
     def has_ended(self) -> bool:
@@ -100,7 +107,8 @@ class SiteFiles:
 
     def copy(self, name: str, out: Path) -> None:
         """Copy what the site has published under this name to ``out``."""
-        with _using(path := self._root / PUBLIC / name, "copy"):
+        path = self._root / PUBLIC / name
+        with _using(path, "copy"):
             shutil.copyfile(path, out)
 
 

@@ -54,23 +54,31 @@ def encode_payload(payload: Payload) -> list[bytes]:
 
 
 def decode_payload(data: bytes, update: bytes, name: object) -> Payload:
-    """Decode the file of an update's payload. **Raises** DataError if it is damaged; the message contains ``name``."""
+    """Decode the file of an update's payload.
+
+    Args:
+        data: The file's contents, as ``encode_payload`` makes them.
+        update: The id of the expected update. Only a large file is checked against it.
+        name: What messages call the file.
+
+    Raises:
+        DataError: If the file is damaged.
+    """
     start = 4 + int.from_bytes(data[:4], "big")
     is_large = len(data) >= _LARGE_BYTES  # for a small file, computing the update's id would take too long
     header = _decode_header(data[4:start], name, update if is_large else None)
+
     places = _find_chunks(lambda offset: data[offset : offset + 4], start, len(data), header, name)
     return Payload(header, tuple(data[offset : offset + length] for length, offset in places))
 
 
 def _decode_header(data: bytes, name: object, update: bytes | None = None) -> UpdateHeader:
-    """Decode the update header at the start of a payload's file, which must be the header of ``update``, if given.
-
-    **Raises** DataError if it is damaged.
-    """
+    """Decode the update header at the start of a payload's file. It must be the header of ``update``, if given."""
     try:
         header = decode_record(data)
     except RemoteProtocolError as error:
         raise DataError(f"The payload file {name} is damaged ({error}); fetch it again.") from error
+
     if not isinstance(header, UpdateHeader):
         raise DataError(f"The payload file {name} does not begin with an update header; fetch it again.")
     if update is not None and header.update_id != update:
@@ -81,14 +89,12 @@ def _decode_header(data: bytes, name: object, update: bytes | None = None) -> Up
 def _find_chunks(
     read_length: Callable[[int], bytes], start: int, end: int, header: UpdateHeader, name: object
 ) -> list[tuple[int, int]]:
-    """Return length and offset of each chunk between ``start`` and ``end``.
-
-    **Raises** DataError if the file is damaged. Its length is checked first. Otherwise, a malicious file of zeros would
-    fill the memory with millions of empty chunks.
-    """
+    """Return length and offset of each chunk between ``start`` and ``end``, or raise DataError."""
+    # Check the length first. A malicious file of zeros would otherwise fill the memory with millions of empty chunks.
     expected = start + 4 * header.num_chunks + header.size_bytes
     if end != expected:
         raise DataError(f"The payload file {name} has {end} bytes instead of {expected}; fetch it again.")
+
     places: list[tuple[int, int]] = []
     while start < end:
         length = int.from_bytes(read_length(start), "big")
@@ -100,7 +106,11 @@ def _find_chunks(
 
 
 def decode_block(data: bytes, name: object) -> Block:
-    """Decode a block's file. **Raises** DataError if it is damaged; the message contains ``name``."""
+    """Decode a block's file. ``name`` is what messages call it.
+
+    Raises:
+        DataError: If it is damaged.
+    """
     try:
         return decode(Block, data)
     except RemoteProtocolError as error:
@@ -113,7 +123,11 @@ def encode_model(model: Vector) -> memoryview:
 
 
 def decode_model(data: bytes, name: object) -> Vector:
-    """Decode a model's file. **Raises** DataError if it is truncated; the message contains ``name``."""
+    """Decode a model's file to a vector of shape (D,). ``name`` is what messages call the file.
+
+    Raises:
+        DataError: If it ends in the middle of a number.
+    """
     _require_whole_numbers(len(data), name)
     import numpy as np  # noqa: PLC0415 - verifying a chain needs only a model's bytes
 
@@ -135,13 +149,17 @@ class StoredChunks(LazyChunks):
     """The chunks of a large payload, which are read from its file one by one.
 
     The file stays open and locked, so its contents do not change, even if the payload is deleted.
+
+    Args:
+        file: The payload's file, at the start of its first chunk. The caller may close it.
+        header: The update's header, which gives the number and size of the chunks.
+        name: What messages call the file.
+
+    Raises:
+        DataError: If the file is damaged.
     """
 
     def __init__(self, file: IO[bytes], header: UpdateHeader, name: object) -> None:
-        """Begin at the position of ``file``, which must be the start of the first chunk.
-
-        **Raises** DataError if the file is damaged; the message contains ``name``.
-        """
         descriptor = file.fileno()
         end = os.fstat(descriptor).st_size
         self._places = _find_chunks(lambda offset: os.pread(descriptor, 4, offset), file.tell(), end, header, name)
@@ -153,7 +171,8 @@ class StoredChunks(LazyChunks):
 
     def load(self, index: int) -> bytes:
         """Return the chunk with this index."""
-        return os.pread(self._descriptor, *self._places[index])
+        length, offset = self._places[index]
+        return os.pread(self._descriptor, length, offset)
 
 
 class FilePayloads:
@@ -176,15 +195,21 @@ class FilePayloads:
         self._files.write(self._path(update), encode_payload(payload), flush=self._flush)
 
     def get(self, update: bytes) -> Payload | None:
-        """Return a payload, or None. **Raises** DataError if its file is damaged."""
+        """Return a payload, or None.
+
+        Raises:
+            DataError: If its file is damaged.
+        """
         path = self._path(update)
         file = self._files.open(path)
         if file is None:
             return None
+
         with file:
             size_bytes = measure_open(file, path, MAX_MODEL_BYTES)
             if size_bytes < _SMALL_BYTES:
                 return decode_payload(file.read(size_bytes), update, path)
+
             header = _read_header(file, path, update)
             chunks = StoredChunks(file, header, path)
             return Payload(header, tuple(chunks[:]) if size_bytes < _LARGE_BYTES else chunks)
@@ -249,13 +274,18 @@ class FileModels(_DigestFiles):
         self._files.write(self._path(digest), [encode_model(model)], flush=self._flush)
 
     def get(self, digest: bytes) -> Vector | None:
-        """Return a model, or None. **Raises** DataError if its file is truncated."""
+        """Return a model of shape (D,), or None.
+
+        Raises:
+            DataError: If its file is truncated or too long.
+        """
         import numpy as np  # noqa: PLC0415 - as in decode_model
 
         path = self._path(digest)
         file = self._files.open(path)
         if file is None:
             return None
+
         with file:
             size_bytes = measure_open(file, path, self._limit_bytes)
             _require_whole_numbers(size_bytes, path)
@@ -263,7 +293,7 @@ class FileModels(_DigestFiles):
             return np.fromfile(file, "<f4", size_bytes // 4).astype(np.float32, copy=False)
 
     def get_encoded(self, digest: bytes) -> memoryview | None:
-        """Return the contents of a model's file, or None. **Raises** like ``get``."""
+        """Return the contents of a model's file, or None. It fails like ``get``."""
         path = self._path(digest)
         data = self._files.read(path, self._limit_bytes)
         if data is None:
@@ -292,7 +322,11 @@ def get_block_path(directory: Path, height: int) -> Path:
 
 
 def read_block(directory: Path, height: int) -> Block | None:
-    """Return the block at this height, or None. **Raises** DataError if its file is damaged."""
+    """Return the block at this height, or None.
+
+    Raises:
+        DataError: If its file is damaged.
+    """
     path = get_block_path(directory, height)
     data = read_regular(path, MAX_BLOCK_BYTES)
     return None if data is None else decode_block(data, path)
@@ -324,7 +358,11 @@ class FileBlocks:
         return True
 
     def get(self, height: int) -> Block | None:
-        """Return the block at this height, or None. **Raises** DataError if its file is damaged."""
+        """Return the block at this height, or None.
+
+        Raises:
+            DataError: If its file is damaged.
+        """
         return read_block(self._directory, height)
 
     @property
@@ -347,7 +385,7 @@ class FileSeals:
         return self._directory / f"{validator.hex()}.seal"
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _locked(self) -> Iterator[None]:
         """Context manager: lock the directory, so that no other process saves a seal."""
         self._directory.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self._directory, os.O_RDONLY | os.O_CLOEXEC)
@@ -360,19 +398,25 @@ class FileSeals:
     def save(self, seal: Seal) -> None:
         """Store the seal on disk. Call this before the seal is sent.
 
-        **Raises** LocalProtocolError if the validator must not seal.
+        Raises:
+            LocalProtocolError: If the seal conflicts with the validator's last one (ROUND-15).
         """
         self._flush()
-        with self._alone():
+        with self._locked():
             require_sealing(seal, self.load(seal.validator))
             write_atomically(self._path(seal.validator), [encode_record(seal)])
 
     def load(self, validator: bytes) -> Seal | None:
-        """Return a validator's last seal, or None. **Raises** DataError if its file is damaged."""
+        """Return a validator's last seal, or None.
+
+        Raises:
+            DataError: If its file is damaged.
+        """
         path = self._path(validator)
         data = read_regular(path, MAX_RECORD_BYTES)
         if data is None:
             return None
+
         try:
             seal = decode_record(data)
         except RemoteProtocolError as error:

@@ -20,18 +20,26 @@ T = TypeVar("T")
 
 
 def load_text(path: Path, what: str, page: str) -> str:
-    """Return the text of a file. **Raises** DataError if it cannot be read.
+    """Return the text of a file that a user has written.
 
-    Error messages contain ``what``, the kind of file, and ``page``, the documentation page with an example.
+    Args:
+        path: A regular file of at most a mebibyte, in UTF-8.
+        what: The kind of file, for messages, such as "scenario".
+        page: The documentation page with an example, for the message about a missing file.
+
+    Raises:
+        DataError: If it is missing or cannot be read.
     """
     if path.is_dir():
         raise DataError(f"{path} is a directory, not a {what}; name the file in it.")
+
     try:
         data = read_regular(path, _MAX_BYTES)
     except OSError as error:
         raise DataError(f"Cannot read the {what} {path}: {error.strerror}; check the path.") from error
     if data is None:
         raise DataError(f"There is no {what} {path}; {page} shows one.")
+
     try:
         return data.decode()
     except UnicodeDecodeError as error:
@@ -39,9 +47,15 @@ def load_text(path: Path, what: str, page: str) -> str:
 
 
 def load_json(path: Path, read: Callable[[Any], T], advice: str) -> T | None:
-    """Return what ``read`` makes of the data in a JSON file, or None if there is no such file.
+    """Return the data in a JSON file that FLoBC has written, or None if there is no such file.
 
-    **Raises** DataError, which ends with ``advice``, if the file is not JSON or ``read`` fails on its data.
+    Args:
+        path: A regular file.
+        read: Converts the parsed JSON. It need not check its form.
+        advice: What the user should do about a damaged file; the end of the message.
+
+    Raises:
+        DataError: If the file is not JSON, or ``read`` fails on its data.
     """
     data = read_regular(path, _MAX_JSON_BYTES)
     try:
@@ -52,8 +66,10 @@ def load_json(path: Path, read: Callable[[Any], T], advice: str) -> T | None:
 
 def load_json_lines(path: Path, read: Callable[[Any], T]) -> list[T]:
     """Return what ``read`` makes of each line of a file. Damaged lines, as a killed process leaves, are skipped."""
+    data = read_regular(path, _MAX_JSON_BYTES) or b""
+
     items = []
-    for line in (read_regular(path, _MAX_JSON_BYTES) or b"").decode(errors="replace").splitlines():
+    for line in data.decode(errors="replace").splitlines():
         with suppress(*_MALFORMED):
             items.append(read(json.loads(line)))
     return items

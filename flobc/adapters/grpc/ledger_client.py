@@ -131,7 +131,7 @@ class LedgerClient:
                 raise failures.build_error()
 
     def distrust(self) -> None:
-        """Report that the last answer was invalid, so that the server at the next address is asked first from now on."""
+        """Report that the last answer was invalid. From now on, the server at the next address is asked first."""
         self._servers.distrust()
 
     def get_state(self, digest: bytes) -> bytes | None:

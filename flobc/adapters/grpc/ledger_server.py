@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
 import grpc
@@ -21,8 +22,8 @@ from flobc.adapters.grpc.streaming import (
     answering,
     refuse,
     require_digest,
-    require_height,
     require_found,
+    require_height,
     send_model,
     send_object,
     send_step,
@@ -76,15 +77,17 @@ class LedgerServicer:
     ) -> None:
         self._genesis = genesis
         self._genesis_header = build_initial_state(genesis).head.header
+
         self._blocks = blocks
         self._states = states
         self._trees = SharedReads(self._read_tree)
-        self._kept_trees: deque[StateTree] = deque(maxlen=KEPT_TREES)
-        self._get_notices = get_notices
+        self._kept_trees: deque[StateTree] = deque(maxlen=KEPT_TREES)  # ``_trees`` holds them only weakly
         self._models = SharedReads(models.get)
         self._steps = SharedSteps(steps)
         self._older_models = asyncio.Semaphore(MAX_OLDER_MODELS)
         self._certified = certified
+
+        self._get_notices = get_notices
         self._get_checkpoint = get_checkpoint
         self._get_best = get_best
         self._study = study
@@ -262,7 +265,19 @@ class LedgerServicer:
 class LedgerServer(ServiceServer):
     """Serves a chain's blocks, states, models and steps.
 
-    ``get_checkpoint`` returns where its readers start. ``study`` is the content of the chain's ``study.json``.
+    Args:
+        genesis: The chain's genesis, which clients can fetch too.
+        blocks: The certified blocks. Other replicas may add to them.
+        states: The encoded core states, by digest.
+        models: The models by digest.
+        tls: The files for mutual TLS, or None for plain connections.
+        meter: Where to record the metrics ``flobc_grpc_*``.
+        tracer: Starts a span for each call that comes with a trace.
+        get_checkpoint: Returns the checkpoint at which readers start, or None.
+        steps: The encoded steps by digest, or None if the chain has none.
+        get_best: Returns the headers that name the best model, or None.
+        study: The content of the chain's ``study.json``, if it belongs to a study.
+        get_notices: Returns the notices about the trainer with a key. It runs on the server's thread.
     """
 
     def __init__(
@@ -282,12 +297,20 @@ class LedgerServer(ServiceServer):
         get_notices: GetNotices = lambda _: (),
     ) -> None:
         super().__init__(LEDGER.full_name, tls, meter, tracer)
-        self._get_checkpoint = get_checkpoint
-        self._get_best = get_best
-        self._study = study
-        self._get_notices = get_notices
-        self._parts = (genesis, blocks, states, models, steps)
+        self._blocks = blocks
         self._certified = CertifiedBlocks(blocks)
+        self._build_servicer = partial(
+            LedgerServicer,
+            genesis,
+            blocks,
+            states,
+            models,
+            steps,
+            get_checkpoint=get_checkpoint,
+            get_best=get_best,
+            study=study,
+            get_notices=get_notices,
+        )
 
     def notify(self, height: int) -> None:
         """Tell followers that the store has the block at ``height``. Any thread may call this; it never blocks.
@@ -298,16 +321,9 @@ class LedgerServer(ServiceServer):
             self._loop.call_soon_threadsafe(self._certified.notify, height)
 
     def _add_to(self, server: grpc.aio.Server) -> None:
-        self._certified = CertifiedBlocks(self._parts[1])
-        servicer = LedgerServicer(
-            *self._parts,
-            self._certified,
-            self._get_checkpoint,
-            get_best=self._get_best,
-            study=self._study,
-            get_notices=self._get_notices,
-        )
-        add_service(LEDGER, servicer, server)
+        # Each start has a new event loop, so it needs new events and tasks.
+        self._certified = CertifiedBlocks(self._blocks)
+        add_service(LEDGER, self._build_servicer(self._certified), server)
 
     def _before_stop(self) -> None:
         self._certified.stop()

@@ -26,8 +26,8 @@ class KubernetesScaler:
     """Scales a release's trainers through ``/scale``, as ``kubectl scale`` does, unless an autoscaler manages them.
 
     The chart's labels identify the StatefulSet of each role. Numbers of trainers include those of ``trainers.groups``,
-    which keep their size. Every method raises UsageError if the release does not exist or the cluster refuses a request,
-    and TransientError if the cluster fails.
+    which keep their size. Every method raises UsageError if the release does not exist or the cluster refuses a
+    request, and TransientError if the cluster fails.
 
     Args:
         cluster: The cluster of the release.

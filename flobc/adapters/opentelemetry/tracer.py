@@ -21,13 +21,15 @@ from opentelemetry.sdk.trace import ReadableSpan, SpanLimits, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
 from opentelemetry.trace import Link, NonRecordingSpan, SpanContext, Status, StatusCode, TraceFlags, set_span_in_context
-from opentelemetry.trace import Span as Noted
+from opentelemetry.trace import Span as OtelSpan
 
 from flobc.errors import UsageError
 from flobc.ports.telemetry import MAX_TRACES, Span, Tracer, get_span_id, get_trace_id
 
 CLOSE_S = 2.0
 """How long writing or sending the last spans may delay the end of a service."""
+_FLAGS_AT = 53
+"""Where the flags begin in a ``traceparent``, which is 00-TRACE_ID-SPAN_ID-FLAGS."""
 
 
 class SystemIdGenerator(RandomIdGenerator):
@@ -45,7 +47,7 @@ class SystemIdGenerator(RandomIdGenerator):
 class SdkSpan(Span):
     """A span of the SDK."""
 
-    def __init__(self, span: Noted) -> None:
+    def __init__(self, span: OtelSpan) -> None:
         self._span = span
         context = span.get_span_context()
         self.trace = (
@@ -56,6 +58,7 @@ class SdkSpan(Span):
         """End the span."""
         if not self._span.is_recording():
             return
+
         if attributes:
             self._span.set_attributes(attributes)
         if "error" in attributes:
@@ -78,8 +81,8 @@ class SdkTracer(Tracer):
         context = Context()  # ignore the library's own current span
         if parent:
             context = set_span_in_context(NonRecordingSpan(_build_context(parent)), context)
-        joined = [Link(_build_context(trace)) for trace in links[:MAX_TRACES] if trace]
-        return SdkSpan(self._tracer.start_span(name, context, attributes=attributes, links=joined))
+        span_links = [Link(_build_context(trace)) for trace in links[:MAX_TRACES] if trace]
+        return SdkSpan(self._tracer.start_span(name, context, attributes=attributes, links=span_links))
 
     def close(self) -> None:
         """Write or send the remaining spans, within ``CLOSE_S``."""
@@ -97,8 +100,11 @@ class IdTracer(Tracer):
     def start(self, name: str, parent: str = "", links: Sequence[str] = (), **attributes: str | int) -> Span:
         """Start a span. As with the SDK's default sampler, it is sampled unless its parent is not."""
         trace_id = get_trace_id(parent) if parent else f"{self._random.randrange(1, 1 << 128):032x}"
+        span_id = f"{self._random.randrange(1, 1 << 64):016x}"
+        flags = parent[_FLAGS_AT:] or "01"
+
         span = Span()
-        span.trace = f"00-{trace_id}-{self._random.randrange(1, 1 << 64):016x}-{parent[53:] or '01'}"
+        span.trace = f"00-{trace_id}-{span_id}-{flags}"
         return span
 
     def close(self) -> None:
@@ -110,7 +116,7 @@ def _build_context(trace: str) -> SpanContext:
         int(get_trace_id(trace), 16),
         int(get_span_id(trace), 16),
         is_remote=True,
-        trace_flags=TraceFlags(int(trace[53:], 16)),
+        trace_flags=TraceFlags(int(trace[_FLAGS_AT:], 16)),
     )
 
 
@@ -174,14 +180,25 @@ _PROTOCOLS = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL
 
 
 def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer | IdTracer:
-    """Return the tracer of a service. **Raises** UsageError if an environment variable for tracing is wrong.
+    """Return the tracer of a service.
 
     The library itself reads the standard variables, such as OTEL_TRACES_SAMPLER and OTEL_EXPORTER_OTLP_ENDPOINT. This
-    function only checks whether they name a collector. ``service`` and ``node`` are the defaults for OTEL_SERVICE_NAME
-    and OTEL_RESOURCE_ATTRIBUTES. Spans are also written to ``file``, if given.
+    function only checks whether they name a collector.
+
+    Args:
+        service: The default for OTEL_SERVICE_NAME.
+        node: The default for ``service.instance.id`` in OTEL_RESOURCE_ATTRIBUTES.
+        file: Where to write spans too, one JSON object in each line.
+
+    Returns:
+        An ``IdTracer`` if there is neither a file nor such a variable.
+
+    Raises:
+        UsageError: If an environment variable for tracing is wrong.
     """
     if file is None and not any(name.startswith("OTEL_") for name in os.environ):
         return IdTracer()
+
     named = Resource({"service.name": service, "service.instance.id": node})
     try:
         provider = TracerProvider(
@@ -194,6 +211,7 @@ def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer 
         raise UsageError(
             f"OTEL_TRACES_SAMPLER or OTEL_TRACES_SAMPLER_ARG is wrong ({error}); correct or unset it."
         ) from error
+
     collector = next((name for name in _ENDPOINTS if os.environ.get(name)), None)
     if collector is not None:
         provider.add_span_processor(BatchSpanProcessor(_build_exporter(collector)))

@@ -43,6 +43,7 @@ class Metrics(Meter):
         ProcessCollector(registry=self._registry)
         PlatformCollector(registry=self._registry)
         self._export = make_wsgi_app(self._registry)
+
         self._metrics: dict[str, Any] = {}
         for metric in CATALOGUE:
             options: dict[str, Any] = {"labelnames": metric.labels}
@@ -50,46 +51,57 @@ class Metrics(Meter):
             if metric.kind == "histogram":
                 options["buckets"] = metric.buckets
             self._metrics[metric.name] = _KINDS[metric.kind](metric.name, metric.help, **options)
+
         self._series: dict[tuple[object, ...], Any] = {}
         self._hidden = {metric.name for metric in CATALOGUE if metric.kind == "gauge"}
         self._showing = threading.Lock()
         self._changing_phase = threading.Lock()
-        self._server: tuple[WSGIServer, threading.Thread] | None = None
+        self._server: WSGIServer | None = None
 
     def serve(self, address: str) -> str:
-        """Serve the metrics at HOST:PORT, path /metrics, and return the actual address. **Raises** UsageError.
+        """Serve the metrics at HOST:PORT, path /metrics, and return the actual address.
 
         The path /ready answers 200 while ``flobc_ready`` is 1, and 503 otherwise.
+
+        Raises:
+            UsageError: If the address is invalid or in use.
         """
         host, _, port = address.rpartition(":")
         try:
-            self._server = start_http_server(int(port), choose_host(host), self._registry)
+            self._server, _thread = start_http_server(int(port), choose_host(host), self._registry)
         except (OSError, ValueError, OverflowError) as error:
             raise UsageError(f"Cannot serve metrics at {address} ({error}); choose another HOST:PORT.") from error
-        self._server[0].set_app(self._answer)
-        return f"{host}:{self._server[0].server_port}"
+
+        self._server.set_app(self._answer)
+        return f"{host}:{self._server.server_port}"
 
     def _answer(self, request: WSGIEnvironment, start: StartResponse) -> Iterable[bytes]:
         if request["PATH_INFO"] == "/ready":
             (family,) = self._metrics["flobc_ready"].collect()
             start("200 OK" if family.samples[0].value else "503 Service Unavailable", [])
             return [b""]
+
         if request["REQUEST_METHOD"] != "PUT":
             return list(self._export(request, start))
+
         match = _PHASE.fullmatch(request["PATH_INFO"])
         if match:
-            with self._changing_phase:
-                self.clear("flobc_load_test_phase_timestamp_seconds")
-                if match["phase"]:
-                    self.set("flobc_load_test_phase_timestamp_seconds", time.time(), **match.groupdict())
+            self._set_phase(match["ratio"], match["phase"])
         start("200 OK" if match else "404 Not Found", [])
         return [b""]
+
+    def _set_phase(self, ratio: str, phase: str | None) -> None:
+        """Replace the phase of a load test. None ends it."""
+        with self._changing_phase:
+            self.clear("flobc_load_test_phase_timestamp_seconds")
+            if phase:
+                self.set("flobc_load_test_phase_timestamp_seconds", time.time(), ratio=ratio, phase=phase)
 
     def close(self) -> None:
         """Stop serving."""
         if self._server is not None:
-            self._server[0].shutdown()
-            self._server[0].server_close()
+            self._server.shutdown()
+            self._server.server_close()
             self._server = None
 
     def add(self, name: str, amount: float = 1, **labels: str) -> None:
@@ -135,8 +147,10 @@ class Metrics(Meter):
         """Return the series with these labels. It is cached, because the library checks the labels at every call."""
         if not labels:
             return self._metrics[name]
+
         key = (name, *labels.items())
         series = self._series.get(key)
         if series is None:
-            series = self._series[key] = self._metrics[name].labels(**labels)
+            series = self._metrics[name].labels(**labels)
+            self._series[key] = series
         return series

@@ -29,7 +29,9 @@ class Metric:
     @property
     def kind(self) -> Kind:
         """The metric's kind, which follows from its name and buckets."""
-        return "counter" if self.name.endswith("_total") else "histogram" if self.buckets else "gauge"
+        if self.name.endswith("_total"):
+            return "counter"
+        return "histogram" if self.buckets else "gauge"
 
 
 Phase = Literal["scale", "warm-up", "measure", "drain", "check"]

@@ -14,7 +14,11 @@ _TIMEOUT_S = 10.0
 
 
 def read_metric(address: str, name: str) -> float:
-    """Return the value of a metric without labels from the service at HOST:PORT. **Raises** TransientError."""
+    """Return the value of a metric without labels from the service at HOST:PORT.
+
+    Raises:
+        TransientError: If the service does not answer, or does not export the metric.
+    """
     text = send_request(address, "GET", f"/metrics?name[]={name}")
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
@@ -24,7 +28,16 @@ def read_metric(address: str, name: str) -> float:
 
 
 def send_request(address: str, method: str, path: str) -> str:
-    """Return the body of the answer. Proxies in the environment are ignored. **Raises** TransientError."""
+    """Return the body of a service's answer. Proxies in the environment are ignored.
+
+    Args:
+        address: The service's metrics port, as HOST:PORT.
+        method: "GET" for metrics, or "PUT" to announce the phase of a load test.
+        path: The path with its query.
+
+    Raises:
+        TransientError: If the service does not answer with status 200.
+    """
     try:
         with closing(HTTPConnection(address, timeout=_TIMEOUT_S)) as connection:
             connection.request(method, path)

@@ -27,23 +27,20 @@ def find_refusal(settings: RedisSettings) -> str | None:
     try:
         context = ssl.create_default_context(cafile=settings.tls_ca)
         if settings.tls_certificate is not None:
-            context.load_cert_chain(settings.tls_certificate, settings.tls_key, "")  # do not ask for one
+            context.load_cert_chain(settings.tls_certificate, settings.tls_key, "")  # never ask for a password
     except OSError as error:
         return str(error)
-    servers = settings.sentinels or ((settings.host, settings.port),)
-    return next(filter(None, (ask_for_refusal(show_address(*server), context) for server in servers)), None)
+
+    for host, port in settings.sentinels or [(settings.host, settings.port)]:
+        refusal = ask_for_refusal(show_address(host, port), context)
+        if refusal:
+            return refusal
+    return None
 
 
 def _build_transport_options(settings: RedisSettings) -> dict[str, Any]:
     """Return the library's options that apply to servers and to Sentinels."""
-    tls = {
-        "ssl": True,
-        "ssl_ca_certs": _name_file(settings.tls_ca),
-        "ssl_certfile": _name_file(settings.tls_certificate),
-        "ssl_keyfile": _name_file(settings.tls_key),
-    }
-    return {
-        **(tls if settings.tls else {}),
+    options: dict[str, Any] = {
         "socket_connect_timeout": settings.connect_timeout_s,
         "socket_timeout": settings.timeout_s,
         "socket_read_size": _READ_SIZE_BYTES,
@@ -51,6 +48,15 @@ def _build_transport_options(settings: RedisSettings) -> dict[str, Any]:
         "retry": Retry(NoBackoff(), 0),
         "protocol": 2,
     }
+
+    if settings.tls:
+        options |= {
+            "ssl": True,
+            "ssl_ca_certs": _name_file(settings.tls_ca),
+            "ssl_certfile": _name_file(settings.tls_certificate),
+            "ssl_keyfile": _name_file(settings.tls_key),
+        }
+    return options
 
 
 def _name_file(path: Path | None) -> str | None:
@@ -85,8 +91,15 @@ class _Sequence:
 class RedisClient:
     """A pool of connections, opened at first use. Thread-safe.
 
-    All methods **raise** TransientError if the server is unreachable or full, and UsageError if the server refuses the
-    login.
+    All methods raise TransientError if the server is unreachable or full, and UsageError if it refuses the login.
+
+    Args:
+        settings: How to reach the server or its Sentinels, and the prefix of the chain's keys.
+        meter: Where to record the durations and errors of commands.
+
+    Attributes:
+        address: The server's address for messages, without a password.
+        prefix: What ``key`` puts before each key.
     """
 
     def __init__(self, settings: RedisSettings, meter: Meter = SILENCE) -> None:
@@ -95,6 +108,7 @@ class RedisClient:
         self.address = settings.address
         self.prefix = settings.prefix
         self._user = settings.user or "default"
+
         transport = _build_transport_options(settings)
         options = {"db": settings.database, "username": settings.user, "password": settings.password, **transport}
         self._sentinels: list[Any] = []  # Any, because the library's type annotations are incomplete
@@ -105,6 +119,7 @@ class RedisClient:
             self._open_client: Callable[..., Any] = partial(sentinel.master_for, settings.master, **options)
         else:
             self._open_client = partial(redis.Redis, settings.host, settings.port, **options)
+
         self._pool = self._open_client()
         self._idle: list[_Sequence] = []
         self._thread = threading.local()
@@ -127,10 +142,12 @@ class RedisClient:
         if self._sequence is not None:
             yield
             return
+
         try:
             sequence = self._idle.pop()
         except IndexError:
             sequence = _Sequence(self._open_client)
+
         self._thread.sequence = sequence
         try:
             yield
@@ -145,7 +162,7 @@ class RedisClient:
 
     def call(self, *command: Any) -> Any:
         """Send one command and return its answer."""
-        with self._answering(str(command[0])):
+        with self._measuring(str(command[0])):
             return self._redis.execute_command(*command)
 
     def write_together(self, commands: Sequence[Sequence[Any]]) -> None:
@@ -153,7 +170,7 @@ class RedisClient:
 
         A server without free memory rejects even reads that are sent like this.
         """
-        with self._answering("MULTI"), self._redis.pipeline(transaction=True) as pipeline:
+        with self._measuring("MULTI"), self._redis.pipeline(transaction=True) as pipeline:
             for command in commands:
                 pipeline.execute_command(*command)
             pipeline.execute()
@@ -163,14 +180,14 @@ class RedisClient:
         prepared = self._pool.register_script(script)
 
         def run(keys: Sequence[str], arguments: Sequence[Any]) -> Any:
-            with self._answering("EVALSHA"):
+            with self._measuring("EVALSHA"):
                 return prepared(keys=list(keys), args=list(arguments), client=self._redis)
 
         return run
 
     def get_info(self) -> dict[str, Any]:
         """Return the server's information about itself (INFO)."""
-        with self._answering("INFO"):
+        with self._measuring("INFO"):
             return dict(self._redis.info())
 
     def forget_all(self) -> int:
@@ -187,15 +204,18 @@ class RedisClient:
 
     def close(self) -> None:
         """Close all connections."""
-        for client in (self._pool, *(sequence.redis for sequence in self._idle), *self._sentinels):
-            client.close()
+        self._pool.close()
+        for sequence in self._idle:
+            sequence.redis.close()
+        for sentinel in self._sentinels:
+            sentinel.close()
 
     @contextmanager
-    def _answering(self, command: str) -> Iterator[None]:
+    def _measuring(self, command: str) -> Iterator[None]:
         """Context manager: measure a command and translate the library's errors."""
         start_s = time.monotonic()
         try:
-            with self._translating():
+            with self._translating_errors():
                 yield
         except FlobcError:
             self._meter.add("flobc_redis_errors_total")
@@ -206,7 +226,7 @@ class RedisClient:
         self._meter.observe("flobc_redis_command_seconds", time.monotonic() - start_s, command=command.lower())
 
     @contextmanager
-    def _translating(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         try:
             yield
         except (redis.AuthenticationError, redis.exceptions.NoPermissionError) as error:
@@ -216,14 +236,16 @@ class RedisClient:
         except redis.ReadOnlyError as error:
             raise _build_replica_error(self.address) from error
         except redis.RedisError as error:
-            is_away = isinstance(error, redis.ConnectionError)
-            refusal = find_refusal(self._settings) if is_away and self._settings.tls else None
+            is_unreachable = isinstance(error, redis.ConnectionError)
+            refusal = find_refusal(self._settings) if is_unreachable and self._settings.tls else None
             if refusal is not None:
                 raise UsageError(
                     f"No TLS connection to Redis at {self.address} ({refusal}); correct CA, certificate and key."
                 ) from error
+
             if isinstance(error, MasterNotFoundError):
                 raise self._explain_missing_master() from None  # the library's text may contain passwords
+
             if _OUT_OF_MEMORY in str(error):
                 raise StoreFullError(
                     f"Redis at {self.address} has no room left: it has reached its maxmemory; raise that setting.",
@@ -246,11 +268,13 @@ class RedisClient:
                 )
             except redis.RedisError:
                 continue
+
         if names and self._settings.master not in names:
             return UsageError(
                 f"The Sentinels at {self.address} watch no master of this name, only {', '.join(sorted(names))}; "
                 "correct the address."
             )
+
         cause = "its master is down, and no replica has taken over yet" if names else "no Sentinel answers"
         return TransientError(f"Redis at {self.address} cannot be used now: {cause}; trying again.", RETRY_DELAY_S)
 
@@ -258,8 +282,9 @@ class RedisClient:
 def check_server(client: RedisClient) -> None:
     """Check that the server takes writes and keeps its data: an AOF or a replica, no eviction, version 6.2 or newer.
 
-    **Raises** UsageError that names a wrong setting and the command to fix it, TransientError if Redis is unreachable
-    or a replica.
+    Raises:
+        UsageError: If a setting is wrong. The message has the command that fixes it.
+        TransientError: If Redis is unreachable, or is a replica.
     """
     info = client.get_info()
     mode = str(info.get("redis_mode", info.get("server_mode")))  # Valkey has the second name
@@ -267,14 +292,17 @@ def check_server(client: RedisClient) -> None:
         raise UsageError(f"Redis at {client.address} {_OTHER_MODES[mode]}")
     if info.get("role") == "slave":
         raise _build_replica_error(client.address)
+
     version = str(info.get("redis_version", "0.0"))
     if _parse_version(version) < _OLDEST_VERSION:
         raise UsageError(f"Redis at {client.address} has version {version}, but 6.2 or newer is required; upgrade it.")
+
     # A master keeps its backlog for an hour after its last replica has gone, and a promoted replica has one too. So a
     # ledger can start while a failover has left the master alone.
     if not (info.get("aof_enabled") or info.get("connected_slaves") or info.get("repl_backlog_active")):
         why = "has appendonly no and no replica, so a crash would lose certified blocks; add a replica, or"
         raise _build_setting_error(client, why, "appendonly yes")
+
     policy = str(info.get("maxmemory_policy"))
     if policy != "noeviction" and not policy.startswith("volatile-"):  # these evict only keys that expire; ours do not
         why = f"has maxmemory-policy {policy}, so it would drop parts of blocks and models when memory runs short;"
@@ -282,7 +310,9 @@ def check_server(client: RedisClient) -> None:
 
 
 def _build_setting_error(client: RedisClient, why: str, setting: str) -> UsageError:
-    host, _, port = ("MASTER:PORT" if "/" in client.address else client.address).rpartition(":")
+    has_sentinels = "/" in client.address  # then the master's address is not known here
+    address = "MASTER:PORT" if has_sentinels else client.address
+    host, _, port = address.rpartition(":")
     return UsageError(
         f"Redis at {client.address} {why} fix it with: redis-cli -h {host.strip('[]')} -p {port} CONFIG SET {setting}"
     )

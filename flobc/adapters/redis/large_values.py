@@ -65,6 +65,7 @@ class PagedValues:
                 self._client.write_together([("HSET", self._begun, name, len(data)), *commands])
             if self._finish(self._get_keys(name), [name, len(data), self._piece_bytes]):
                 return
+
         raise TransientError(
             f"Redis at {self._client.address} lost pieces of {self._kind} {name} {_ATTEMPTS} times while they were "
             "written, because another client deletes it at the same time; try again.",
@@ -72,17 +73,22 @@ class PagedValues:
         )
 
     def get(self, name: str) -> bytearray | None:
-        """Return a value, or None if there is none. **Raises** DataError if a piece is missing or too short."""
+        """Return a value, or None if there is none.
+
+        Raises:
+            DataError: If a piece is missing or too short.
+        """
         stored = self._client.call("HGET", self.held, name)
         if stored is None:
             return None
         size = self._parse_size(name, stored)
+
         data = bytearray(size)
         offset = 0
-        step = max(1, _BATCH_BYTES // self._piece_bytes)
+        per_batch = max(1, _BATCH_BYTES // self._piece_bytes)
         count = -(-size // self._piece_bytes)
-        for first in range(0, count, step):
-            keys = [self._get_piece_key(name, index) for index in range(first, min(first + step, count))]
+        for first in range(0, count, per_batch):
+            keys = [self._get_piece_key(name, index) for index in range(first, min(first + per_batch, count))]
             for index, piece in enumerate(self._client.call("MGET", *keys), first):
                 expected = min(self._piece_bytes, size - offset)
                 if piece is None or len(piece) != expected:
@@ -131,7 +137,7 @@ class PagedValues:
         return int(stored)
 
     def _require_forgotten(self, name: str, index: int, expected: int, piece: bytes | None) -> None:
-        """Check that a value with a missing piece was deleted by another client. **Raises** DataError if it was not."""
+        """Raise DataError for a missing piece, unless another client has deleted the whole value meanwhile."""
         if self._client.call("HEXISTS", self.held, name):
             actual = "nothing" if piece is None else f"{len(piece)} bytes"
             raise DataError(

@@ -20,14 +20,28 @@ _SENTINEL_FORM = "redis[s]+sentinel://[user:password@]host[:port],host[:port]...
 
 @dataclass(frozen=True)
 class RedisSettings:
-    """How to connect to a server, and the prefix of this chain's keys. ``repr`` does not show the password.
+    """How to connect to a server, and the prefix of this chain's keys. ``repr`` does not show passwords.
 
-    - ``prefix``: precedes every key. It contains the chain id, so that chains can share a server.
-    - ``tls_ca``: file with trusted authorities; None uses the system's.
-    - ``tls_certificate``, ``tls_key``: the client's own certificate.
-    - ``timeout_s``: how long a command waits for the server to send or accept data.
-    - ``sentinels``, ``master``: hosts and ports of Sentinels, and the name under which they watch the server. With
-      them, ``host`` and ``port`` are not used: each new connection asks the Sentinels for the current master.
+    Attributes:
+        prefix: Precedes every key. It contains the chain id, so that chains can share a server.
+        host: The server's name or IP address, without brackets.
+        port: The server's port.
+        user: The ACL user, or None for the default one.
+        password: That user's password, if the server requires one.
+        database: The number of the database.
+        tls: Whether connections use TLS, also those to Sentinels.
+        tls_ca: A file with trusted authorities, or None for the system's.
+        tls_certificate: The client's own certificate, for mutual TLS.
+        tls_key: The private key of that certificate.
+        connect_timeout_s: How long opening a connection may take.
+        timeout_s: How long a command waits for the server to send or accept data.
+        sentinels: Hosts and ports of Sentinels. With them, ``host`` and ``port`` are not used: each new connection asks
+            the Sentinels for the current master.
+        master: The name under which the Sentinels watch the server.
+        sentinel_password: The password of the Sentinels, if they require one.
+
+    Raises:
+        UsageError: If the prefix is empty, or a TLS file is missing.
     """
 
     prefix: str
@@ -68,7 +82,8 @@ class RedisSettings:
         - ``redis://[user:password@]host[:port][/database]``
         - ``redis+sentinel://[user:password@]host[:port],host[:port].../master[/database]``
 
-        **Raises** UsageError. Its message does not contain the URL, because that may include a password.
+        Raises:
+            UsageError: If it has none of them. The message does not quote the URL, which may include a password.
         """
         try:
             return cls._parse(url if "://" in url else f"redis://{url}", prefix)
@@ -81,11 +96,17 @@ class RedisSettings:
         match = _URL.fullmatch(url)
         if match is None:
             raise ValueError("not a Redis URL")
+
+        master = ""
+        database = match["path"].strip("/")
+        if match["sentinel"]:
+            master, _, database = database.partition("/")
+            if not master:
+                raise ValueError("no master")
+        if database and not database.isdecimal():
+            raise ValueError("a wrong database")
+
         user, _, password = (match["login"] or "").partition(":")
-        path = match["path"].strip("/")
-        master, _, database = path.partition("/") if match["sentinel"] else ("", "", path)
-        if not (database or "0").isdecimal() or (match["sentinel"] and not master):
-            raise ValueError("a wrong path")
         settings = cls(
             prefix=prefix,
             user=unquote(user) or None,
@@ -93,6 +114,7 @@ class RedisSettings:
             database=int(database or 0),
             tls=bool(match["tls"]),
         )
+
         if match["sentinel"]:
             sentinels = tuple(_parse_address(each, SENTINEL_PORT) for each in match["hosts"].split(","))
             return replace(settings, sentinels=sentinels, master=unquote(master))
@@ -101,7 +123,7 @@ class RedisSettings:
 
 
 def _parse_address(address: str, default_port: int) -> tuple[str, int]:
-    """Return host and port. **Raises** ValueError."""
+    """Return host and port, or raise ValueError."""
     parts = urlsplit(f"//{address.strip()}")
     if not parts.hostname or "," in address:
         raise ValueError("no single host")

@@ -102,26 +102,25 @@ class RedisBlocks:
     def append(self, block: Block) -> bool:
         """Append the block if the newest block is its parent.
 
-        **Raises** TransientError also if the server's answer was lost. The block may then be stored or not.
+        Raises:
+            TransientError: Also if the server's answer was lost. The block may then be stored or not.
         """
         parent = _name_head(block.height - 1, block.header.parent)
-        if (self._client.call("GET", self._client.key("head")) or self._genesis.encode()) != parent.encode():
+        if self._read_head() != parent.encode():
             return False
+
+        # The body comes first, so that the head never refers to a block that is not complete.
         body = encode(block.body)
         entry = _Entry(dataclasses.replace(block, body=EMPTY_BODY), sha256(body).digest())
-        name = _name_body(block.height, entry.body)
-        self._bodies.put(name, body)
+        body_name = _name_body(block.height, entry.body)
+        self._bodies.put(body_name, body)
+
+        # The script compares the head again, because another replica may have moved it meanwhile.
         data = encode(entry)
-        outcome = self._append(
-            [self._client.key("head"), self._get_key(block.height), self._bodies.held],
-            [
-                self._genesis,
-                parent,
-                _name_head(block.height, compute_header_digest(block.header)),
-                sha256(data).digest() + data,
-                name,
-            ],
-        )
+        head = _name_head(block.height, compute_header_digest(block.header))
+        keys = [self._client.key("head"), self._get_key(block.height), self._bodies.held]
+        outcome = self._append(keys, [self._genesis, parent, head, sha256(data).digest() + data, body_name])
+
         if outcome == _BODY_LOST:
             raise TransientError(
                 f"Redis at {self._client.address} lost the body of block {block.height} before its head was written; "
@@ -133,21 +132,33 @@ class RedisBlocks:
         return bool(outcome == _APPENDED)
 
     def get(self, height: int) -> Block | None:
-        """Return the block at this height, or None. **Raises** DataError if it is damaged."""
+        """Return the block at this height, or None.
+
+        Raises:
+            DataError: If it is damaged, or missing below the head.
+        """
         entry = self._read_entry(height)
         if entry is None:
             return None
+
         data = self._bodies.get(_name_body(height, entry.body))
-        if data is None or sha256(data).digest() != entry.body:
-            raise self._build_damage(height, "its body is missing" if data is None else "its body has another digest")
+        if data is None:
+            raise self._build_damage_error(height, "its body is missing")
+        if sha256(data).digest() != entry.body:
+            raise self._build_damage_error(height, "its body has another digest")
+
         try:
             return dataclasses.replace(entry.block, body=decode(Body, bytes(data)))
         except RemoteProtocolError as error:
-            raise self._build_damage(height, str(error)) from error
+            raise self._build_damage_error(height, str(error)) from error
 
     @property
     def height(self) -> int:
-        """The newest block's height. **Raises** DataError if the head is damaged."""
+        """The newest block's height.
+
+        Raises:
+            DataError: If the head is damaged.
+        """
         return self._parse_height(self._client.call("GET", self._client.key("head")))
 
     @property
@@ -161,21 +172,28 @@ class RedisBlocks:
             entry = self._read_entry(height)
         except DataError:
             entry = None  # its body stays, because nothing names it any more
-        if self._drop([self._client.key("first"), self._get_key(height)], [height, height + 1]) and entry is not None:
+
+        is_dropped = self._drop([self._client.key("first"), self._get_key(height)], [height, height + 1])
+        if is_dropped and entry is not None:
             self._bodies.forget(_name_body(height, entry.body))
 
     def begin(self, parent: Header) -> None:
         """Continue after the block with this header, unless the store has it."""
-        head = self._client.call("GET", self._client.key("head")) or self._genesis.encode()
+        head = self._read_head()
         height = self._parse_height(head)
         if height >= parent.height:
             return
+
         for old in range(self.first, height + 1):
             self.drop(old)
+
         keys = [self._client.key("head"), self._client.key("first")]
-        self._begin(
-            keys, [self._genesis, head, _name_head(parent.height, compute_header_digest(parent)), parent.height + 1]
-        )
+        new_head = _name_head(parent.height, compute_header_digest(parent))
+        self._begin(keys, [self._genesis, head, new_head, parent.height + 1])
+
+    def _read_head(self) -> bytes:
+        head: bytes | None = self._client.call("GET", self._client.key("head"))
+        return head or self._genesis.encode()
 
     def _parse_height(self, head: bytes | None) -> int:
         number, _, digest = (self._genesis.encode() if head is None else head).partition(b" ")
@@ -191,19 +209,21 @@ class RedisBlocks:
     def _read_entry(self, height: int) -> _Entry | None:
         if height < 1:
             return None
+
         data, head, first = self._client.call(
             "MGET", self._get_key(height), self._client.key("head"), self._client.key("first")
         )
         if data is None:
             if int(first or 1) <= height <= self._parse_height(head):
-                raise self._build_damage(height, "it is missing, but the head refers to it")
+                raise self._build_damage_error(height, "it is missing, but the head refers to it")
             return None
+
         if sha256(data[32:]).digest() != data[:32]:
-            raise self._build_damage(height, "it has another digest")
+            raise self._build_damage_error(height, "it has another digest")
         try:
             return decode(_Entry, data[32:])
         except RemoteProtocolError as error:
-            raise self._build_damage(height, str(error)) from error
+            raise self._build_damage_error(height, str(error)) from error
 
     def _forget_unused_body(self, height: int, digest: bytes) -> None:
         """Delete the body that this replica wrote, because another replica stored its block first.
@@ -214,7 +234,7 @@ class RedisBlocks:
         if entry is not None and entry.body != digest:
             self._bodies.forget(_name_body(height, digest))
 
-    def _build_damage(self, height: int, why: str) -> DataError:
+    def _build_damage_error(self, height: int, why: str) -> DataError:
         return DataError(
             f"Block {height} in Redis at {self._client.address} is damaged ({why}); rebuild the store from the log."
         )
@@ -241,14 +261,19 @@ class RedisModels:
         self._values = PagedValues(client, "model", 4 * chunk_size)
 
     def put(self, digest: bytes, model: Vector) -> None:
-        """Store a model. Readers see it once its last chunk is stored. **Shapes**: (D,)."""
+        """Store a model of shape (D,). Readers see it once its last chunk is stored."""
         self._values.put(digest.hex(), np.ascontiguousarray(model, dtype="<f4").data.cast("B"))
 
     def get(self, digest: bytes) -> Vector | None:
-        """Return a model, or None. **Shapes**: (D,). **Raises** DataError if its chunks do not match its digest."""
+        """Return a model of shape (D,), or None.
+
+        Raises:
+            DataError: If its chunks do not match its digest.
+        """
         data = self._values.get(digest.hex())
         if data is None:
             return None
+
         if len(data) % 4 == 0:
             model = np.frombuffer(data, dtype="<f4").astype(np.float32, copy=False)
             if compute_model_digest(model, self._chunk_size) == digest:
@@ -279,10 +304,17 @@ class RedisSteps:
         self._values.put(digest.hex(), step)
 
     def get(self, digest: bytes) -> bytes | None:
-        """Return a step, or None. **Raises** DataError if it does not match its digest."""
+        """Return a step, or None.
+
+        Raises:
+            DataError: If it does not match its digest.
+        """
         data = self._values.get(digest.hex())
-        step = None if data is None else bytes(data)
-        if step is not None and compute_step_digest(step) != digest:
+        if data is None:
+            return None
+
+        step = bytes(data)
+        if compute_step_digest(step) != digest:
             raise DataError(
                 f"The step {digest.hex()} in Redis at {self._address} is damaged: its digest is wrong; fetch it from "
                 "another ledger or a validator."
@@ -352,11 +384,17 @@ class RedisStates:
         self._client.call("SET", self._client.key("state", digest.hex()), state)
 
     def get(self, digest: bytes) -> bytes | None:
-        """Return the encoded state with this digest, or None. **Raises** DataError if the stored data is damaged."""
+        """Return the encoded state with this digest, or None.
+
+        Raises:
+            DataError: If the stored data is damaged.
+        """
         state = self._client.call("GET", self._client.key("state", digest.hex()))
-        if state is not None:
-            require_state(digest, state, f"Redis at {self._client.address}")
-        return None if state is None else bytes(state)
+        if state is None:
+            return None
+
+        require_state(digest, state, f"Redis at {self._client.address}")
+        return bytes(state)
 
     def drop(self, digest: bytes) -> None:
         """Delete a state, if it is stored."""
@@ -376,7 +414,11 @@ class RedisCheckpoints:
         self._client.call("HSET", self._key, checkpoint.height, sha256(data).digest() + data)
 
     def get(self, height: int) -> Checkpoint | None:
-        """Return the checkpoint at this height, or None. **Raises** DataError if it is damaged."""
+        """Return the checkpoint at this height, or None.
+
+        Raises:
+            DataError: If it is damaged.
+        """
         data = self._client.call("HGET", self._key, height)
         if data is None:
             return None
@@ -409,13 +451,13 @@ class LedgerStores:
 def build_stores(client: RedisClient, genesis: Genesis) -> LedgerStores:
     """Return the chain's stores in Redis. This does not connect to the server."""
     return LedgerStores(
-        RedisBlocks(client, build_initial_state(genesis).head_digest),
-        RedisStates(client),
-        RedisModels(client, genesis.model.chunk_size),
-        RedisCheckpoints(client),
-        RedisSteps(client),
-        RedisModelIndex(client),
-        client.on_one_connection,
+        blocks=RedisBlocks(client, build_initial_state(genesis).head_digest),
+        states=RedisStates(client),
+        models=RedisModels(client, genesis.model.chunk_size),
+        checkpoints=RedisCheckpoints(client),
+        steps=RedisSteps(client),
+        index=RedisModelIndex(client),
+        in_order=client.on_one_connection,
     )
 
 
