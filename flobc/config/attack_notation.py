@@ -31,16 +31,25 @@ class AttackSpec(Generic[A]):
 
     def count_attackers(self, nodes: int) -> int:
         """Return how many of ``nodes`` attack: the fraction rounded to a whole number, at least 1."""
-        return len(self.names) or min(nodes, max(1, round(self.fraction * nodes)))
+        if self.names:
+            return len(self.names)
+        return min(nodes, max(1, round(self.fraction * nodes)))
 
 
 def split_share(text: str) -> AttackSpec[str]:
-    """Return the text before ``@``, and the nodes after it: 0.2, 20% or [0,3], else all. **Raises** UsageError."""
-    body, at, share = text.partition("@")
+    """Return the text before ``@``, and the nodes after it: 0.2, 20% or [0,3]. Without ``@``, it means all nodes.
+
+    Raises:
+        UsageError: If the share is neither a list nor a fraction above 0 and at most 1.
+    """
+    body, separator, share = text.partition("@")
+    if not separator:
+        return AttackSpec(body)
     if share.startswith("[") and share.endswith("]"):
         return AttackSpec(body, names=tuple(name.strip() for name in share[1:-1].split(",")))
+
     try:
-        fraction = float(share.removesuffix("%")) / (100 if share.endswith("%") else 1) if at else 1.0
+        fraction = float(share.removesuffix("%")) / 100 if share.endswith("%") else float(share)
     except ValueError:
         fraction = math.nan
     if not 0.0 < fraction <= 1.0:
@@ -74,16 +83,25 @@ def parse_slowdown(text: str) -> AttackSpec[float]:
 
 
 def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
-    """Return the number of the node with this site's name or number. ``sites`` has the nodes' sites in their order.
+    """Return the number of the node that a user has named.
 
-    If sites have numbers as their names, a number always means a site. **Raises** UsageError.
+    Args:
+        name: A site's name, or a node's number. If sites have numbers as their names, a number always means a site.
+        nodes: How many nodes the role has.
+        role: "trainer" or "validator", for the message.
+        sites: The nodes' sites in their order; empty if the run has none.
+
+    Raises:
+        UsageError: If there is no such node.
     """
     shown = [show_text(site) for site in sites]  # a directory gives its sites in this form
     if name and show_text(name) in shown:
         return shown.index(show_text(name))
+
     takes_numbers = not any(site.isdecimal() for site in sites)
     if takes_numbers and name.isdecimal() and int(name) < nodes:
         return int(name)
+
     choices = [f"a number from 0 to {nodes - 1}"] if takes_numbers else []
     if any(sites):
         choices.append(f"a site's name, such as {next(filter(None, sites))!r}")
@@ -93,19 +111,30 @@ def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
 def choose_attackers(
     specs: Iterable[AttackSpec[A]], nodes: int, role: str, sites: Sequence[str] = (), what: str = "attacks"
 ) -> dict[int, A]:
-    """Return each attacking node's attack by its number. A fraction takes the highest numbers that no attack names.
+    """Return each attacking node's attack by its number.
 
-    Messages call the specs ``what``.
+    Args:
+        specs: The attacks with their nodes. A fraction takes the highest numbers that no attack names.
+        nodes: How many nodes the role has.
+        role: "trainer" or "validator", for messages.
+        sites: The nodes' sites in their order; empty if the run has none.
+        what: What messages call the specs.
 
-    **Raises** UsageError if there are more attackers than nodes, or a name is unknown or repeated.
+    Raises:
+        UsageError: If there are more attackers than nodes, or a name is unknown or repeated.
     """
-    ordered = sorted(specs, key=lambda spec: not spec.names)
+    ordered = sorted(specs, key=lambda spec: not spec.names)  # names first, so that no fraction takes a named node
     validate_counts(ordered, nodes, role, what)
+
     attacks: dict[int, A] = {}
     for spec in ordered:
-        free = [index for index in range(nodes) if index not in attacks]
-        named = [find_node(name, nodes, role, sites) for name in spec.names]
-        for index in named or free[-spec.count_attackers(nodes) :]:
+        if spec.names:
+            chosen = [find_node(name, nodes, role, sites) for name in spec.names]
+        else:
+            free = [index for index in range(nodes) if index not in attacks]
+            chosen = free[-spec.count_attackers(nodes) :]
+
+        for index in chosen:
             if index in attacks:
                 raise UsageError(f"The {what} name {role} {index} twice, but it can have only one; name it once.")
             attacks[index] = spec.attack
@@ -113,17 +142,45 @@ def choose_attackers(
 
 
 def validate_counts(specs: Iterable[AttackSpec[A]], nodes: int, role: str, what: str = "attacks") -> None:
-    """Check that there are enough nodes for the attacks. This needs no data. **Raises** UsageError."""
+    """Check that there are enough nodes for the attacks. This needs no data.
+
+    Args:
+        specs: The attacks with their nodes.
+        nodes: How many nodes the role has.
+        role: "trainer" or "validator", for the message.
+        what: What the message calls the specs.
+
+    Raises:
+        UsageError: If the attacks together need more nodes.
+    """
     if sum(spec.count_attackers(nodes) for spec in specs) > nodes:
         raise UsageError(f"The run has only {nodes} {role}s, but the {what} need more; lower the fractions after '@'.")
 
 
 def name_attackers(texts: Iterable[str], trainers: int, sites: Sequence[str] = ()) -> dict[int, str]:
-    """Return the name of each attacking trainer's attack, by the trainer's number. **Raises** UsageError."""
+    """Return the name of each attacking trainer's attack, by the trainer's number.
+
+    Args:
+        texts: The attacks, each as ``NAME:key=value@SHARE``.
+        trainers: The number of trainers.
+        sites: The trainers' sites in their order; empty if the run has none.
+
+    Raises:
+        UsageError: If a share is invalid, or the attacks do not fit the trainers.
+    """
     chosen = choose_attackers(map(split_share, texts), trainers, "trainer", sites)
     return {index: split_arguments(text)[0] for index, text in chosen.items()}
 
 
 def choose_slowdowns(texts: Iterable[str], trainers: int, sites: Sequence[str] = ()) -> dict[int, float]:
-    """Return the factor of each slow trainer, by the trainer's number. **Raises** UsageError."""
+    """Return the factor of each slow trainer, by the trainer's number.
+
+    Args:
+        texts: The slowdowns, each as ``FACTOR@SHARE``.
+        trainers: The number of trainers.
+        sites: The trainers' sites in their order; empty if the run has none.
+
+    Raises:
+        UsageError: If a factor or share is invalid, or the slowdowns do not fit the trainers.
+    """
     return choose_attackers(map(parse_slowdown, texts), trainers, "trainer", sites, "slowdowns")

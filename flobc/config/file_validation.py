@@ -49,12 +49,15 @@ class FileModel(BaseModel):
         """Check the shape of a file's map, because pydantic's own errors do not tell what is allowed instead."""
         if info.context is None:  # a program builds the model
             return data
+
         annotations = {str(item.validation_alias or name): item.annotation for name, item in cls.model_fields.items()}
         known = ", ".join(annotations)
         if len(annotations) > _MAX_LISTED_KEYS:
             known = f"listed in {info.context['page']} and `flobc docs parameters`"
+
         if not isinstance(data, dict):
             raise ValueError(f"must be a map of keys, which are {known}.")
+
         for key, value in data.items():
             if key not in annotations:
                 raise _InvalidKey(key, f"is not a known key{suggest(key, annotations)} The keys are {known}.")
@@ -73,7 +76,16 @@ Model = TypeVar("Model", bound=FileModel)
 
 
 def read_model(model: type[Model], source: SourceFile, root: Node) -> Model:
-    """Return the content of a file. **Raises** UsageError that names file, line and key of the first error."""
+    """Return the content of a file as a validated model.
+
+    Args:
+        model: The class of the file's top-level map.
+        source: The file, as ``parse_document`` returns it. The line of each key is recorded in it.
+        root: The file's root node, which the caller may have merged with others.
+
+    Raises:
+        UsageError: If the content is invalid. It names file, line and key of the first error.
+    """
     try:
         return model.model_validate(build_data(source, root), context={"page": source.page})
     except ValidationError as errors:
@@ -84,6 +96,7 @@ def _translate(source: SourceFile, errors: ValidationError) -> UsageError:
     error = errors.errors()[0]
     location = error["loc"]
     cause = error.get("ctx", {}).get("error")
+
     if error["type"] == "missing":
         return source.build_error(_to_path(location[:-1]), f"lacks the key {location[-1]}; add it.")
     if error["type"] == "dict_type":
@@ -103,12 +116,18 @@ def parsed(kind: ValueType) -> BeforeValidator:
 
 
 def parse_value(kind: ValueType, value: object) -> Any:
-    """Parse the text of a file's value. Numbers that a program gives stay as they are. **Raises** ValueError."""
+    """Parse the text of a file's value. Numbers that a program gives stay as they are.
+
+    Raises:
+        ValueError: If it is not of this kind. The message is written to follow the key.
+    """
     if not isinstance(value, str | list | dict):
         return value
+
     given = require_text(value, kind.expected)
     if len(given) > MAX_CHARACTERS:
         raise ValueError(f"must be {kind.expected}, not {given[:MAX_CHARACTERS]}...")
+
     try:
         return kind.read("", given)
     except UsageError as error:
@@ -117,7 +136,11 @@ def parse_value(kind: ValueType, value: object) -> Any:
 
 
 def require_text(value: object, expected: str) -> str:
-    """Return a file's value as text. **Raises** ValueError for a map, a list or an empty value."""
+    """Return a file's value as text.
+
+    Raises:
+        ValueError: If it is a map, a list or empty. The message says that it must be ``expected``.
+    """
     if isinstance(value, list | dict):
         raise ValueError(f"must be {expected}, not {'a list' if isinstance(value, list) else 'a map'}.")
     if value == "":

@@ -40,10 +40,17 @@ _FIXED_BY_MASKING = ("sync", "scoring", "trust", "aggregator", "codec")
 
 @dataclass(frozen=True)
 class Parameter:
-    """One parameter. ``path`` is the path of its field in ``ResolvedSettings``, such as ``params.sync.scheme``.
+    """One parameter that users can set.
 
-    ``node``: whether the parameter concerns only the node and not the chain. A run can be resumed with another value of
-    such a parameter.
+    Attributes:
+        name: Its name in Python and in files. The argument of a rule has a dot, as in ``aggregator.share``.
+        path: The path of its field in ``ResolvedSettings``, such as ``params.sync.scheme``.
+        kind: Parses and shows its values.
+        declared: What its field declares: description, range, and which rules read it.
+        default: Its declared default, in the unit of the field.
+        group: The heading under which help and documentation list it.
+        node: Whether it concerns only the node and not the chain. A run can be resumed with another value of such a
+            parameter.
     """
 
     name: str
@@ -64,14 +71,23 @@ class Parameter:
         """The command-line option. That of an argument includes the rules that take it."""
         option, _, argument = self.name.partition(".")
         flag = "--" + option.replace("_", "-")
-        return f"{flag} {'|'.join(self.declared.read_if[0].values)}:{argument}" if argument else flag
+        if not argument:
+            return flag
+
+        rules = "|".join(self.declared.read_if[0].values)
+        return f"{flag} {rules}:{argument}"
 
     @property
     def help(self) -> str:
         """The description, with the arguments of the rules that this parameter chooses from."""
         arguments = [item.flag.partition(" ")[2] + "=X" for item in PARAMETERS.values() if item.owner == self.name]
-        taken = f"; with arguments: {', '.join(arguments)}" if arguments else ""
-        return self.declared.description + taken + ("; your own: module:object" if self.declared.takes_plugin else "")
+
+        text = self.declared.description
+        if arguments:
+            text += f"; with arguments: {', '.join(arguments)}"
+        if self.declared.takes_plugin:
+            text += "; your own: module:object"
+        return text
 
     @property
     def repeatable(self) -> bool:
@@ -119,9 +135,11 @@ class Parameter:
         unmet = next((each for each in self.declared.read_if if not _holds(each, values)), None)
         if unmet is None:
             return None
+
         other = PARAMETERS[unmet.parameter]
         if values["secure_aggregation"] and other.name in _FIXED_BY_MASKING:
             return f"{self.flag} has no effect with --secure-aggregation; leave it out."
+
         fitting = [each for each in other.kind.choices if (each in unmet.values) != unmet.is_negated]
         remedy = f"choose {other.flag} {' or '.join(fitting)}" if fitting else f"set {other.flag}"
         failure = unmet.failure or f"with {other.flag} {other.show(values[other.name])}; leave it out, or {remedy}"
@@ -130,10 +148,14 @@ class Parameter:
     def read(self, value: Any) -> Any:
         """Return a value that a Python program gave, checked like the same text on the command line.
 
-        ``0.3`` and ``"30%"`` are the same share, ``10`` and ``"10s"`` the same time. **Raises** UsageError.
+        ``0.3`` and ``"30%"`` are the same share, ``10`` and ``"10s"`` the same time.
+
+        Raises:
+            UsageError: If the value is not of this parameter's kind, or outside its range.
         """
         if callable(value) and self.declared.takes_plugin:
             return pin_function(value)
+
         kind = accept_plain(self.kind)
         if self.repeatable:
             values = [value] if isinstance(value, str) else value
@@ -146,7 +168,9 @@ class Parameter:
         """Return a value in the notation that users write."""
         if self.repeatable:
             return " ".join(map(self.kind.show, value)) or "none"
-        return "the task's own" if value is None and self.group == TRAINING else self.kind.show(value)
+        if value is None and self.group == TRAINING:
+            return "the task's own"
+        return self.kind.show(value)
 
 
 def _holds(condition: Condition, values: Given) -> bool:
@@ -168,13 +192,15 @@ def spell(value: Any) -> str:
 
 def build_kind(item: dataclasses.Field[Any]) -> ValueType:
     """Return the kind of a declared field. If the declaration has no unit, the end of the field's name gives it."""
-    declared: Declaration = item.metadata["declared"]
-    of = get_type(item)
-    minimum = int(declared.minimum)
-    maximum = int(declared.maximum)
     if item.metadata.get("kind"):
         kind: ValueType = item.metadata["kind"]
         return kind
+
+    declared: Declaration = item.metadata["declared"]
+    field_type = get_type(item)
+    minimum = int(declared.minimum)
+    maximum = int(declared.maximum)
+
     if declared.unit == "switch":
         return value_types.switch(*declared.choices)
     if declared.unit == "halvings":
@@ -183,10 +209,13 @@ def build_kind(item: dataclasses.Field[Any]) -> ValueType:
         return value_types.binary_fraction(_NORM_BITS, maximum)
     if declared.choices:
         return value_types.choice(*declared.choices)
-    if of is bool:
+
+    if field_type is bool:
         return value_types.switch(True, False)
-    if of is float:
+    if field_type is float:
         return value_types.number(declared.minimum, above=declared.above)
+
+    # The field holds a whole number, which may count fractions or milliseconds.
     if declared.unit == "share" or item.name.endswith(_SHARE):
         return value_types.share(minimum, maximum)
     if declared.unit in _PLACES:
@@ -207,15 +236,20 @@ def list_parameters(holder: type[Any], path: str, group: str) -> Iterator[Parame
         elif "declared" not in notes and "group" in notes:
             yield from list_parameters(item.default_factory, f"{path}{item.name}.", f"chain: {notes['group']}")  # type: ignore[arg-type]
         elif "declared" in notes and notes["declared"].is_option:
-            yield Parameter(
-                notes["declared"].name or item.name.removesuffix(_SHARE).removesuffix(_DURATION),
-                path + item.name,
-                build_kind(item),
-                notes["declared"],
-                item.default,
-                notes.get("group", group),
-                notes.get("node", False),
-            )
+            yield _build_parameter(item, path, group)
+
+
+def _build_parameter(item: dataclasses.Field[Any], path: str, group: str) -> Parameter:
+    declared: Declaration = item.metadata["declared"]
+    return Parameter(
+        name=declared.name or item.name.removesuffix(_SHARE).removesuffix(_DURATION),
+        path=path + item.name,
+        kind=build_kind(item),
+        declared=declared,
+        default=item.default,
+        group=item.metadata.get("group", group),
+        node=item.metadata.get("node", False),
+    )
 
 
 def _accept_arguments(item: Parameter) -> Parameter:
@@ -227,16 +261,18 @@ def _parse_rule(item: Parameter, given: str) -> str:
     name, colon, arguments = given.partition(":")
     if item.declared.takes_plugin and name not in item.kind.choices and is_plugin(given, RULE_GROUP):
         return given  # ``resolve`` finds its code
+
     rule = f"{item.kind.parse(name)}{colon}{arguments}"
     _split_rule(item, rule)
     return rule
 
 
 def _split_rule(item: Parameter, given: str) -> dict[str, Any]:
-    """Return a rule and its arguments as values of parameters. **Raises** UsageError for an invalid argument."""
+    """Return a rule and its arguments as values of parameters, or raise UsageError for an invalid argument."""
     rule, _, text = given.partition(":")
     if rule not in item.kind.choices:  # a plug-in keeps its arguments in its name
         return {item.name: given}
+
     known = item.list_arguments(rule)
     values = {item.name: rule}
     for part in filter(None, text.split(",")):
@@ -251,9 +287,9 @@ def _split_rule(item: Parameter, given: str) -> dict[str, Any]:
 
 
 _DECLARED = tuple(list_parameters(ResolvedSettings, "", ""))
-_RULES = {item.owner for item in _DECLARED if item.owner} | {
-    item.name for item in _DECLARED if item.declared.takes_plugin
-}
+_TAKE_ARGUMENTS = {item.owner for item in _DECLARED if item.owner}
+_TAKE_PLUGINS = {item.name for item in _DECLARED if item.declared.takes_plugin}
+_RULES = _TAKE_ARGUMENTS | _TAKE_PLUGINS
 PARAMETERS: Mapping[str, Parameter] = {
     item.name: _accept_arguments(item) if item.name in _RULES else item for item in _DECLARED
 }
@@ -268,11 +304,14 @@ def list_options(purpose: Purpose) -> list[Parameter]:
 
 
 def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
-    """Return the parameters that a Python program gave by name. None means that a parameter was not given.
+    """Return the parameters that a Python program gave, parsed and checked.
 
-    ``others`` are names that the caller accepts besides the parameters. An error message may suggest them.
+    Args:
+        values: The values by parameter. None means that a parameter was not given.
+        others: Names that the caller accepts besides the parameters. An error message may suggest them.
 
-    **Raises** UsageError for an unknown name or an invalid value.
+    Raises:
+        UsageError: If a name is unknown, or a value is invalid.
     """
     for name in values:
         if name not in OPTIONS:
@@ -289,13 +328,21 @@ def expand_arguments(given: Given) -> dict[str, Any]:
     """
     values: dict[str, Any] = {}
     for name, value in given.items():
-        values |= _split_rule(PARAMETERS[name], value) if name in _RULES else {name: value}
+        if name in _RULES:
+            values |= _split_rule(PARAMETERS[name], value)
+        else:
+            values[name] = value
     return values
 
 
 def write_values(settings: ResolvedSettings, values: Given) -> ResolvedSettings:
-    """Return a copy of the settings with the values of all parameters. **Raises** UsageError."""
-    written: ResolvedSettings = _write(settings, "", {item.path: values[name] for name, item in PARAMETERS.items()})
+    """Return a copy of the settings with the values of all parameters.
+
+    Raises:
+        UsageError: If a value is outside its range, or contradicts another one.
+    """
+    by_path = {item.path: values[name] for name, item in PARAMETERS.items()}
+    written: ResolvedSettings = _write(settings, "", by_path)
     return written
 
 

@@ -26,7 +26,7 @@ Clock = Literal["virtual", "wall"]
 TaskNoise = Literal["secret", "seeded"]
 
 
-def _set(
+def _declare(
     group: str,
     default: Any,
     description: str,
@@ -43,8 +43,8 @@ def _set(
 _RUN = "federation"
 _DATA = "data"
 _MACHINE = "machine"
-_ENDLESS = "services run until flobc down"
-_OWN = "each service is configured on its machine"
+_RUNS_FOREVER = "services run until flobc down"
+_PER_SERVICE = "each service is configured on its machine"
 
 
 @dataclass(frozen=True)
@@ -54,23 +54,23 @@ class ResolvedSettings:
     ``sources`` says where each value came from, by parameter. Those that have their declared default are absent.
     """
 
-    preset: str = _set(
+    preset: str = _declare(
         "preset",
         "default",
         "set of defaults to start from; a task may suggest one",
         text("a preset", metavar="NAME"),
     )
-    task: str = _set(
+    task: str = _declare(
         _RUN,
         "digits",
         "a shipped task (flobc list tasks), or your own as mine.py or package.module:object",
         text("a task", metavar="TASK"),
     )
-    trainers: int = _set(
+    trainers: int = _declare(
         _RUN, 6, "number of trainers, each with its own shard of the data", minimum=1, maximum=1_000_000
     )
-    validators: int = _set(_RUN, 4, "number of validators; 4 tolerate one faulty validator", minimum=1, maximum=10_000)
-    sizes: str = _set(
+    validators: int = _declare(_RUN, 4, "number of validators; 4 tolerate one faulty validator", minimum=1, maximum=10_000)
+    sizes: str = _declare(
         _RUN,
         NO_SIZES,
         "numbers of examples on which the members agree, one per trainer, such as 9000,500,500; they count in full, "
@@ -79,7 +79,7 @@ class ResolvedSettings:
         sizes_kind(),
         read_if=(when("weight_by", "examples"),),
     )
-    known_to_differ: str = _set(
+    known_to_differ: str = _declare(
         _RUN,
         NO_TRAINERS,
         "sites whose data is known to differ, such as north,south, or trainers' numbers from 0 if the data is not "
@@ -87,7 +87,7 @@ class ResolvedSettings:
         names("sites' names or trainers' numbers"),
         read_if=(when("scoring", "joint"), when("trust", "penalty")),
     )
-    rounds: int = _set(
+    rounds: int = _declare(
         _RUN,
         10,
         "number of blocks after which the run ends; with --data, 50 for a table and 100 for images and arrays, "
@@ -95,24 +95,24 @@ class ResolvedSettings:
         minimum=1,
         node=True,
     )
-    patience: int = _set(
+    patience: int = _declare(
         _RUN,
         0,
         "end the run when the validators' median has not improved for this many rounds; 0: never",
         node=True,
-        refused={"system": _ENDLESS},
+        refused={"system": _RUNS_FOREVER},
     )
-    monitor: str = _set(
+    monitor: str = _declare(
         _RUN,
         "loss",
         "the median that patience watches: loss, or the name of the chain's metric",
         text("a metric", metavar="NAME"),
         node=True,
         read_if=(unless("patience", "0"),),
-        refused={"system": _ENDLESS},
+        refused={"system": _RUNS_FOREVER},
     )
-    seed: int = _set(_RUN, 0, "random seed; the same seed gives the same chain", maximum=2**63 - 1)
-    task_noise: TaskNoise = _set(
+    seed: int = _declare(_RUN, 0, "random seed; the same seed gives the same chain", maximum=2**63 - 1)
+    task_noise: TaskNoise = _declare(
         _RUN,
         "secret",
         "source of the random numbers that a task's own code draws in training; secret: others cannot compute them; "
@@ -124,20 +124,20 @@ class ResolvedSettings:
         },
     )
     params: ChainParams = field(default_factory=ChainParams)
-    dp_epsilon: float = _set(
+    dp_epsilon: float = _declare(
         "chain: differential privacy",
         0.0,
         "privacy budget of each trainer; the noise is chosen so that the budget lasts for all rounds; 0: no budget",
         node=True,
     )
-    partition: str = _set(
+    partition: str = _declare(
         _DATA,
         "iid",
         "how to split the training data: iid, shared (each trainer gets all), dirichlet:0.5, label:2, quantity:0.5 or "
         "groups (whole groups, see --partition-by)",
         text("a scheme", metavar="SCHEME"),
     )
-    validator_partition: str = _set(
+    validator_partition: str = _declare(
         _DATA,
         "iid",
         "how to split the validation data among the validators, by the same schemes, or sites: as in a study, "
@@ -145,7 +145,7 @@ class ResolvedSettings:
         text("a scheme", metavar="SCHEME"),
     )
     training: TrainSettings = field(default_factory=TrainSettings)
-    attacks: tuple[str, ...] = _set(
+    attacks: tuple[str, ...] = _declare(
         "attacks",
         (),
         "attack by a share of the trainers, NAME:key=value@SHARE, such as gaussian:std=0.05@0.3, or by those with "
@@ -153,23 +153,23 @@ class ResolvedSettings:
         text("an attack such as sign_flip@0.3", metavar="SPEC"),
         name="attack",
     )
-    clock: Clock = _set(
+    clock: Clock = _declare(
         _MACHINE,
         "virtual",
         "virtual: simulated time, reproducible; wall: real time and real deadlines",
         choices=get_args(Clock),
         refused={"system": "services use real time", "simulation": "a scenario runs on the virtual clock"},
     )
-    device: str = _set(
-        _MACHINE, "cpu", "device that torch uses", value_types.device(), node=True, refused={"system": _OWN}
+    device: str = _declare(
+        _MACHINE, "cpu", "device that torch uses", value_types.device(), node=True, refused={"system": _PER_SERVICE}
     )
-    data_directory: Path | None = _set(
+    data_directory: Path | None = _declare(
         _DATA, None, "directory of the data sets; FLOBC_DATA_DIR sets it too", path(), name="data_dir", node=True
     )
-    chunk_size: int = _set(
+    chunk_size: int = _declare(
         _RUN, 0, "numbers per chunk of a model or an update; 0: as suits the codec", maximum=2**32 - 1, is_rare=True
     )
-    track: tuple[str, ...] = _set(
+    track: tuple[str, ...] = _declare(
         _MACHINE,
         (),
         "send the metrics to tensorboard, mlflow or wandb, which must be installed; repeatable",
@@ -177,13 +177,13 @@ class ResolvedSettings:
         node=True,
         refused={"system": "Prometheus collects the metrics of services"},
     )
-    workers: int = _set(
+    workers: int = _declare(
         _MACHINE,
         0,
         "number of threads; 0: one per core, if there is enough memory",
         maximum=1_024,
         node=True,
-        refused={"system": _OWN},
+        refused={"system": _PER_SERVICE},
     )
     sources: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
 

@@ -17,7 +17,8 @@ class RunSettings:
     Args:
         **parameters: The parameters of `flobc docs parameters`, written as for ``run``. ``task`` must be a name.
 
-    **Raises** UsageError if a name or value is invalid.
+    Raises:
+        UsageError: If a name or value is invalid.
 
     Examples:
         >>> from flobc import RunSettings, run

@@ -10,7 +10,15 @@ from pathlib import Path
 class ShardAssignment:
     """Says which shard belongs to a node that runs in its own process.
 
-    Every node divides the data set into the same ``shards`` parts, and keeps only part ``index``, counted from 0.
+    Every node divides the data set in the same way, and keeps only its own part.
+
+    Attributes:
+        index: The node's shard, counted from 0.
+        shards: Into how many parts the data is divided.
+        partition: The scheme that divides the training data, such as ``dirichlet:0.5``.
+        seed: The chain's seed, from which the division follows.
+        data_directory: Where this machine has the data sets, or None.
+        validator_partition: The scheme that divides the validation data.
     """
 
     index: int

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,8 +35,16 @@ MAX_CHARACTERS = 200
 class ValueType:
     """A kind of value, such as a duration.
 
-    ``parse`` turns text into a value. It raises ValueError if the text is not ``expected``, or UsageError with a more
-    precise message. ``minimum`` and ``maximum`` are the limits of numbers and quantities.
+    Attributes:
+        metavar: What stands for a value in a command's help, such as TIME.
+        expected: The valid values in words, to follow "must be".
+        parse: Turns text into a value. It raises ValueError if the text is not ``expected``, or UsageError with a more
+            precise message.
+        show: Turns a value into the text that a user would write.
+        choices: The words that it accepts, for suggestions.
+        units: The units that it accepts. A message suggests the first one for a bare number.
+        minimum: The lower limit of a number or quantity.
+        maximum: Its upper limit.
     """
 
     metavar: str
@@ -48,7 +57,11 @@ class ValueType:
     maximum: float = math.inf
 
     def read(self, name: str, given: str) -> Any:
-        """Parse ``given``, the text that a user wrote for the option or key ``name``. **Raises** UsageError."""
+        """Parse ``given``, the text that a user wrote for the option or key ``name``.
+
+        Raises:
+            UsageError: If it is not of this kind. The message may suggest a correction.
+        """
         try:
             return self.parse(given)
         except ValueError:
@@ -60,10 +73,11 @@ class ValueType:
             return suggest(given, self.choices)
         if self.units and re.fullmatch(r"[0-9]+(\.[0-9]+)?", given):
             return f"; did you mean {given}{self.units[0]}?"
+
         match = _QUANTITY.fullmatch(given)
-        near = {unit.lower(): unit for unit in self.units}
-        if match and match[2] not in self.units and match[2].lower() in near:
-            return f"; did you mean {match[1]}{near[match[2].lower()]}?"
+        by_lower_case = {unit.lower(): unit for unit in self.units}
+        if match and match[2] not in self.units and match[2].lower() in by_lower_case:
+            return f"; did you mean {match[1]}{by_lower_case[match[2].lower()]}?"
         return "."
 
 
@@ -73,10 +87,14 @@ _YEAR_MS = 366 * 24 * _HOUR_MS
 
 def duration(min_ms: int = 0, max_ms: int = _YEAR_MS) -> ValueType:
     """Return the kind for durations. Values are whole milliseconds."""
-    range_ = f" of at least {_show(min_ms, _MS)}" if min_ms else ""
+    limits = []
+    if min_ms:
+        limits.append(f"at least {_show(min_ms, _MS)}")
     if max_ms < _YEAR_MS and max_ms % _HOUR_MS == 0:  # a limit that the user chose, unlike the default
-        range_ += f"{' and' if min_ms else ' of'} at most {_show(max_ms, _MS)}"
-    expected = f"a time{range_} with its unit (ms, s, min or h), such as 200ms or 10s"
+        limits.append(f"at most {_show(max_ms, _MS)}")
+
+    subject = f"a time of {' and '.join(limits)}" if limits else "a time"
+    expected = f"{subject} with its unit (ms, s, min or h), such as 200ms or 10s"
     return _quantity("TIME", expected, _MS, min_ms, max_ms)
 
 
@@ -106,9 +124,8 @@ def whole(minimum: int, maximum: int = 10**9, metavar: str = "N") -> ValueType:
             raise ValueError
         return int(given)
 
-    return ValueType(
-        metavar, f"a whole number from {minimum} to {show_bound(maximum)}", parse, minimum=minimum, maximum=maximum
-    )
+    expected = f"a whole number from {minimum} to {show_bound(maximum)}"
+    return ValueType(metavar, expected, parse, minimum=minimum, maximum=maximum)
 
 
 def heights() -> ValueType:
@@ -117,8 +134,8 @@ def heights() -> ValueType:
     return ValueType(
         "N",
         "a whole number or unbounded",
-        lambda given: UNBOUNDED_STALENESS if given == "unbounded" else count.parse(given),
-        lambda value: "unbounded" if value == UNBOUNDED_STALENESS else str(value),
+        parse=lambda given: UNBOUNDED_STALENESS if given == "unbounded" else count.parse(given),
+        show=lambda value: "unbounded" if value == UNBOUNDED_STALENESS else str(value),
         choices=("unbounded",),
         minimum=count.minimum,
         maximum=count.maximum,
@@ -184,8 +201,10 @@ def choice(*names: str) -> ValueType:
     """Return the kind for values that must be one of ``names``, or a well-known synonym of one."""
 
     def parse(given: str) -> str:
-        # ``index`` raises ValueError for an unknown word, and ``ValueType.read`` then names the valid ones
-        return names[names.index(given if given in names else _SYNONYMS.get(given.lower(), given))]
+        name = given if given in names else _SYNONYMS.get(given.lower())
+        if name not in names:
+            raise ValueError
+        return names[names.index(name)]  # a plain str, also if ``given`` remembers its place in a file
 
     return ValueType("|".join(names), f"one of {', '.join(names)}", parse, choices=names)
 
@@ -211,9 +230,9 @@ def switch(on: object, off: object) -> ValueType:
     return ValueType(
         "true|false",
         "true or false",
-        lambda given: values[SWITCH_WORDS.index(given)],
-        lambda value: SWITCH_WORDS[values.index(value)],
-        SWITCH_WORDS,
+        parse=lambda given: values[SWITCH_WORDS.index(given)],
+        show=lambda value: SWITCH_WORDS[values.index(value)],
+        choices=SWITCH_WORDS,
     )
 
 
@@ -224,8 +243,8 @@ def halvings(minimum: int, maximum: int) -> ValueType:
     return ValueType(
         "X",
         f"{first} or a further half, down to 2^-{maximum}",
-        lambda given: factors.index(float(given), minimum),
-        lambda count: f"{Decimal(factors[count]):f}",
+        parse=lambda given: factors.index(float(given), minimum),
+        show=lambda count: f"{Decimal(factors[count]):f}",
     )
 
 
@@ -280,9 +299,8 @@ def sizes() -> ValueType:
         parts = given.strip("[]()").split(",")  # a list of a Python program arrives with its brackets
         return ",".join(str(_SIZE.parse(part.strip())) for part in parts)
 
-    return ValueType(
-        "SIZES", f"a whole number for each trainer, such as 900,100, or {SHARD_SIZES} or {NO_SIZES}", parse
-    )
+    expected = f"a whole number for each trainer, such as 900,100, or {SHARD_SIZES} or {NO_SIZES}"
+    return ValueType("SIZES", expected, parse)
 
 
 NO_TRAINERS = "none"
@@ -316,7 +334,11 @@ def path(metavar: str = "PATH") -> ValueType:
 
 
 def expand_path(given: str) -> Path:
-    """Return an absolute path with ``~`` expanded. **Raises** UsageError if it is empty or the user is unknown."""
+    """Return an absolute path with ``~`` expanded.
+
+    Raises:
+        UsageError: If it is empty, or names the home directory of an unknown user.
+    """
     if not given:  # usually from an unset variable in a script, so it must not mean the working directory
         raise UsageError("A path must not be empty; write . for the directory you are in.")
     try:
@@ -349,13 +371,13 @@ def _quantity(metavar: str, expected: str, sizes: dict[str, int], minimum: int, 
             raise ValueError
         return int(value)
 
-    return ValueType(metavar, expected, parse, lambda value: _show(value, sizes), (), tuple(sizes), minimum, maximum)
+    show = partial(_show, sizes=sizes)
+    return ValueType(metavar, expected, parse, show, units=tuple(sizes), minimum=minimum, maximum=maximum)
 
 
 def _show(value: int, sizes: dict[str, int]) -> str:
     """Return a quantity as text, in the largest unit that gives a whole number, or else in the smallest unit."""
-    smallest = min(sizes, key=lambda unit: sizes[unit])
-    unit = max(
-        (name for name in sizes if value and value % sizes[name] == 0), key=lambda name: sizes[name], default=smallest
-    )
+    ascending = sorted(sizes, key=lambda name: sizes[name])
+    fitting = [name for name in ascending if value and value % sizes[name] == 0]
+    unit = fitting[-1] if fitting else ascending[0]
     return f"{Decimal(value) / sizes[unit]:f}{unit}"

@@ -39,9 +39,13 @@ class _Map(dict[str, Any], Located):
 
 @dataclass(frozen=True)
 class SourceFile:
-    """A YAML file: its name and the line of each key.
+    """A YAML file, as error messages need to know it.
 
-    For error messages, ``what`` names the kind of file, and ``page`` the documentation about it.
+    Attributes:
+        name: The file's name or path.
+        lines: The line of each key, counted from 1, by its path such as ``run.sync``. ``build_data`` fills it.
+        what: The kind of file.
+        page: The command that shows the documentation of this kind.
     """
 
     name: str
@@ -54,13 +58,24 @@ class SourceFile:
 
         If the key is missing, the error names the line of its section.
         """
-        near = path
-        while near and near not in self.lines:
-            near = near.rpartition(".")[0]
-        return UsageError(f"{self.name}:{self.lines.get(near, 1)}: {path or f'the {self.what}'} {sentence}")
+        section = path
+        while section and section not in self.lines:
+            section = section.rpartition(".")[0]
+
+        subject = path or f"the {self.what}"
+        return UsageError(f"{self.name}:{self.lines.get(section, 1)}: {subject} {sentence}")
 
     def require(self, holds: object, path: str, sentence: str) -> None:
-        """Check a condition. **Raises** the UsageError of ``build_error`` if it is false."""
+        """Check a condition about a key.
+
+        Args:
+            holds: The condition.
+            path: The key, such as ``run.sync``; empty for the whole file.
+            sentence: What is wrong and what to do, written to follow the key.
+
+        Raises:
+            UsageError: If the condition is false. It names file and line.
+        """
         if not holds:
             raise self.build_error(path, sentence)
 
@@ -68,9 +83,19 @@ class SourceFile:
 def parse_document(
     name: str, text: str, what: str = "scenario", page: str = "`flobc docs simulation`"
 ) -> tuple[SourceFile, Node]:
-    """Parse the YAML ``text`` of the file ``name``. Return the file, and the root node of the text.
+    """Parse a YAML file into nodes.
 
-    **Raises** UsageError that names the line.
+    Args:
+        name: The file's name, for messages.
+        text: Its content.
+        what: The kind of file, for messages.
+        page: The command that shows the documentation of this kind.
+
+    Returns:
+        The file, for later messages, and its root node.
+
+    Raises:
+        UsageError: If the text is empty or not YAML. It names the line.
     """
     try:
         root = yaml.compose(text, yaml.SafeLoader)
@@ -81,6 +106,7 @@ def parse_document(
         raise UsageError(f"{name}:{line}: the {what} is not valid YAML: {problem}; fix it there.") from error
     except RecursionError as error:
         raise UsageError(f"{name}:1: the {what} is nested too deeply; use fewer levels.") from error
+
     if root is None:
         raise UsageError(f"{name}:1: the {what} is empty; {page} shows one.")
     return SourceFile(name, what=what, page=page), root
@@ -96,7 +122,8 @@ def build_data(source: SourceFile, root: Node) -> Located:
 
     Scalars stay text, because YAML's own types would turn ``7:3`` into 423 and ``no`` into False.
 
-    **Raises** UsageError for a duplicate key, or a tree that contains itself or is too large.
+    Raises:
+        UsageError: If a key is given twice, or the tree contains itself or is too large.
     """
     count = 0
 
@@ -107,6 +134,7 @@ def build_data(source: SourceFile, root: Node) -> Located:
             raise source.build_error("", f"has more than {_MAX_VALUES} values; use fewer.")
         source.require(len(parents) < _MAX_DEPTH, "", "is nested too deeply; use fewer levels.")
         source.require(node not in parents, path, "contains itself; remove the alias.")
+
         data: _Text | _List | _Map
         if isinstance(node, yaml.MappingNode):
             data = _Map()
@@ -124,6 +152,7 @@ def build_data(source: SourceFile, root: Node) -> Located:
                 data.append(convert(item_path, item, (*parents, node)))
         else:
             data = _Text(node.value)
+
         data.node = node
         return data
 
@@ -134,6 +163,7 @@ def merge(base: Node, over: Node) -> Node:
     """Return ``base``, changed by ``over``. Two maps are merged key by key. Any other value in ``base`` is replaced."""
     if not isinstance(base, yaml.MappingNode) or not isinstance(over, yaml.MappingNode):
         return over
+
     merged = {name.value: (name, value) for name, value in base.value}
     for name, value in over.value:
         before = merged.get(name.value)
