@@ -39,9 +39,16 @@ _SHOWN_GROUPS = 20
 class LazyShards(Sequence[Examples]):
     """Training or validation data, divided into shards. To save memory, a shard is copied only when it is accessed.
 
-    All who use a shard at the same time get the same copy.
+    Callers that use a shard at the same time get the same copy.
 
-    ``groups`` lists the groups in each shard. It is empty for schemes that do not divide the data by groups.
+    Args:
+        examples: All examples.
+        scheme: The scheme by which they were divided.
+        rows: For each shard, the indices of its examples.
+        groups: The group of each example, of shape (N,), or None.
+
+    Attributes:
+        groups: The names of the groups in each shard. It is empty unless the scheme divides by groups.
     """
 
     def __init__(
@@ -51,8 +58,10 @@ class LazyShards(Sequence[Examples]):
         self.scheme = scheme
         self.rows = rows
         self._copies: WeakValueDictionary[int, Examples] = WeakValueDictionary()
-        by_group = groups is not None and scheme.name == "groups"
-        self.groups = [np.unique(groups[own]).tolist() for own in rows] if by_group and groups is not None else []
+
+        self.groups: list[list[str]] = []
+        if groups is not None and scheme.name == "groups":
+            self.groups = [np.unique(groups[shard_rows]).tolist() for shard_rows in rows]
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -64,9 +73,11 @@ class LazyShards(Sequence[Examples]):
     def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
         if self.scheme.name == "shared":
             return self._examples
+
         shard = self._copies.get(index)
         if shard is None:
-            shard = self._copies[index] = self._examples[self.rows[index]]
+            shard = self._examples[self.rows[index]]
+            self._copies[index] = shard
         return shard
 
     def find_nonfinite_value(self, index: int) -> str | None:
@@ -76,9 +87,14 @@ class LazyShards(Sequence[Examples]):
 
 @dataclass(frozen=True)
 class Shards:
-    """The data of each trainer and validator. No node on the chain sees ``test``.
+    """The data of each trainer and validator.
 
-    ``splits`` is the whole data set, unless the task divides its data itself.
+    Attributes:
+        trainers: Each trainer's shard, in the order of their numbers.
+        validators: Each validator's shard, likewise.
+        test: The test set, which no node on the chain sees.
+        test_groups: The group of each test example, of shape (N,), if the data has groups.
+        splits: The whole data set, or None if the task divides its data itself.
     """
 
     trainers: Sequence[Examples]
@@ -100,56 +116,94 @@ class Shards:
         notes = list(task.notes) if has_capability(task, NotingTask) else []
         groups = _describe_groups("trainer", self.trainers) + _describe_groups("validator", self.validators)
         if groups:
-            is_alike = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
-            rest = "Validators and test have" if is_alike else "The test set has"
-            trained = self.trainers.groups if isinstance(self.trainers, LazyShards) else []
-            tested = self.test_groups
-            is_everywhere = tested is None or all(np.isin(names, tested).all() for names in trained)
-            parts = f"{rest} a part of every group" if is_everywhere else "The test set lacks some of these groups"
-            notes.append(f"whole groups: {'; '.join(groups)}. {parts}")
+            notes.append(f"whole groups: {'; '.join(groups)}. {self._describe_coverage()}")
         return notes
 
+    def _describe_coverage(self) -> str:
+        """Return whether the examples that no trainer has cover the trainers' groups."""
+        tested = self.test_groups
+        if tested is not None and not all(np.isin(names, tested).all() for names in get_groups(self.trainers)):
+            return "The test set lacks some of these groups"
+
+        is_iid = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
+        subject = "Validators and test have" if is_iid else "The test set has"
+        return f"{subject} a part of every group"
+
     def measure_sites(self, task: Task, vector: Vector) -> list[float] | None:
-        """Return a model's accuracy, from 0 to 1, on test data that is distributed like each trainer's shard.
+        """Return a model's accuracy on test data that is distributed like each trainer's shard.
 
         With whole groups, these are the test examples of the trainer's groups. If the scheme divides by labels, the
         accuracy of each class is weighted by the class's frequency in the shard. With all other schemes, every shard is
-        a sample of the same data, so it is the whole test set. The result is None if the task divides its data itself,
-        or if the test set has no groups or lacks classes. An accuracy is NaN if the task reports none, or if the test
-        set has none of the trainer's groups.
+        a sample of the same data, so it is the whole test set.
+
+        Args:
+            task: Evaluates the model.
+            vector: The model, of shape (D,).
+
+        Returns:
+            For each trainer, an accuracy from 0 to 1. It is NaN if the task reports none, or if the test set has none
+            of the trainer's groups. None if the task divides its data itself, or the test set has no groups or lacks
+            classes.
         """
-        trainers = self.trainers
-        test = self.test
-        if not isinstance(trainers, LazyShards):
+        if not isinstance(self.trainers, LazyShards):
             return None
-        if trainers.scheme.name == "groups":
-            if self.test_groups is None:
-                return None
-            rows = [np.flatnonzero(np.isin(self.test_groups, names)) for names in trainers.groups]
-            return [task.evaluate(vector, test[each]).accuracy if len(each) else np.nan for each in rows]
-        if trainers.scheme.name not in BY_LABELS:
-            return [task.evaluate(vector, test).accuracy] * len(trainers)
+        if self.trainers.scheme.name == "groups":
+            return self._measure_by_group(task, vector)
+        if self.trainers.scheme.name in BY_LABELS:
+            return self._measure_by_class(task, vector)
+        return [task.evaluate(vector, self.test).accuracy] * len(self.trainers)
+
+    def _measure_by_group(self, task: Task, vector: Vector) -> list[float] | None:
+        if self.test_groups is None:
+            return None
+
+        accuracies = []
+        for names in get_groups(self.trainers):
+            rows = np.flatnonzero(np.isin(self.test_groups, names))
+            accuracies.append(task.evaluate(vector, self.test[rows]).accuracy if len(rows) else np.nan)
+        return accuracies
+
+    def _measure_by_class(self, task: Task, vector: Vector) -> list[float] | None:
+        test = self.test
         if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":
             return None
+
         classes = np.unique(test.labels)
-        counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in trainers])  # (trainers, classes)
+        # (trainers, classes)
+        counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in self.trainers])
         if not counts.sum(axis=1).all():
             return None
+
         by_class = [task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes]
         return [float(np.average(by_class, weights=row)) for row in counts]
 
 
+def get_groups(shards: Sequence[Examples]) -> list[list[str]]:
+    """Return the names of the groups in each shard, or nothing if the data is not divided by groups."""
+    return shards.groups if isinstance(shards, LazyShards) else []
+
+
 def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, genesis: Genesis) -> list[str]:
-    """Return the sentences of ``Shards.describe``, and what it means for scores that the nodes are sites."""
+    """Return the sentences about the data that a command prints before it starts a chain.
+
+    Args:
+        settings: Say whether the nodes are sites, and what that means for scores.
+        task: May have notes on how it read the data.
+        shards: The nodes' data, which ``Shards.describe`` describes.
+        genesis: Gives the size of the validators' sample.
+    """
     notes = shards.describe(task)
     size = get_sample_size(genesis)
     if size and isinstance(shards.validators, LazyShards) and max(map(len, shards.validators.rows)) > size:
         notes.append(describe_sample(size))
+
     if settings.known_to_differ != NO_TRAINERS:
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
-    are_sites = settings.validator_partition in (BY_SITE, "groups")
-    if are_sites and (note := describe_site_scores(settings.params, settings.validators)):
-        notes.append(note)
+    if settings.validator_partition in (BY_SITE, "groups"):
+        note = describe_site_scores(settings.params, settings.validators)
+        if note:
+            notes.append(note)
+
     kind, _, options = settings.task.partition(":")
     is_linear = kind == PREFIX and parse_data_name(options).model == "linear"
     if is_linear and settings.preset != "exact" and not settings.params.privacy.noise:
@@ -158,7 +212,7 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
 
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
-    groups = shards.groups if isinstance(shards, LazyShards) else []
+    groups = get_groups(shards)
     shown = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
     return [*shown, "..."] if len(groups) > _SHOWN_GROUPS else shown
 
@@ -179,61 +233,77 @@ def build_training_shards(task: Task, assignment: ShardAssignment) -> Shards:
 
 
 def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:
-    """Return the shards of ``count`` consecutive trainers, starting with the shard ``assignment``."""
+    """Return the shards of the trainers in one process.
+
+    Args:
+        task: Loads the data set.
+        assignment: How to divide it, and the shard of the first trainer.
+        count: The number of trainers. After the last shard, the first one is used again.
+    """
     return build_training_shards(task, assignment).get_training_shards(assignment.index, count)
 
 
 def find_nonfinite_training_value(task: Task, assignment: ShardAssignment, ahead: int) -> str | None:
     """Return the place of a value in a trainer's data that is not finite, or None if all values are finite.
 
-    The trainer's shard is the one ``ahead`` positions after ``assignment``. The data is loaded again for this check.
+    Args:
+        task: Loads the data again for this check.
+        assignment: How to divide it, and the shard of the first trainer in this process.
+        ahead: How many shards after that one the trainer's shard comes.
     """
     if has_capability(task, PartitionedTask):
         return None  # only the task can read its data
 
     shards = build_training_shards(task, assignment).trainers
     assert isinstance(shards, LazyShards)
-    gap = shards.find_nonfinite_value((assignment.index + ahead) % assignment.shards)
-    return None if gap is None else f"the training data's {gap}"
+    place = shards.find_nonfinite_value((assignment.index + ahead) % assignment.shards)
+    return None if place is None else f"the training data's {place}"
 
 
 def find_nonfinite_validation_value(task: Task, assignment: ShardAssignment, trainers: int) -> str | None:
-    """Return where a validator's shard contains an infinite or missing value, or None if it contains none.
+    """Return the place of a value in a validator's shard that is not finite, or None if all values are finite.
 
-    This loads the data again.
+    This loads the data again, and takes the arguments of ``load_validation_shard``.
     """
-    gap = find_nonfinite_value(load_validation_shard(task, assignment, trainers))
-    return None if gap is None else f"its shard's {gap}"
+    place = find_nonfinite_value(load_validation_shard(task, assignment, trainers))
+    return None if place is None else f"its shard's {place}"
 
 
 def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int) -> Examples:
     """Return a validator's shard. The validator also gets this shard in a run in one process.
 
-    ``trainers`` is the number of trainers in the genesis.
+    Args:
+        task: Loads the data set.
+        assignment: How to divide it among the validators, and which shard is this one's.
+        trainers: The number of trainers in the genesis. A task that divides its data itself makes this many parts.
     """
     if has_capability(task, PartitionedTask):
         partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
         if assignment.validator_partition == "shared":  # the data is one party's own, so it is a single partition
             partitions = dataclasses.replace(assignment, shards=1, validator_partition="iid")
         return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
+
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    schemes = assignment.partition, assignment.validator_partition
-    return _deal_validation(splits, assignment.shards, *schemes, assignment.seed)[assignment.index]
+    shards = _deal_validation(
+        splits, assignment.shards, assignment.partition, assignment.validator_partition, assignment.seed
+    )
+    return shards[assignment.index]
 
 
 def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     """Load the data set and divide its training and validation data by their partition schemes.
 
-    **Raises** DataError if the data is missing or too small for this number of nodes.
+    Raises:
+        UsageError: If the data is missing, is too small for this number of nodes, or does not fit a scheme.
     """
     if has_capability(task, PartitionedTask):
         assignment = ShardAssignment(
-            0,
-            settings.trainers,
-            settings.partition,
-            settings.seed,
-            settings.data_directory,
-            settings.validator_partition,
+            index=0,
+            shards=settings.trainers,
+            partition=settings.partition,
+            seed=settings.seed,
+            data_directory=settings.data_directory,
+            validator_partition=settings.validator_partition,
         )
         splits = _load_partitions(task, assignment)
         return Shards(
@@ -241,14 +311,13 @@ def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
             [_get_partition(splits.validation, index) for index in range(settings.validators)],
             splits.test,
         )
+
     splits = _load_splits(task, settings.data_directory, settings.seed)
-    return Shards(
-        _deal_training(splits, settings.trainers, settings.partition, settings.seed),
-        _deal_validation(splits, settings.validators, settings.partition, settings.validator_partition, settings.seed),
-        splits.test,
-        splits.test_groups,
-        splits,
+    trainers = _deal_training(splits, settings.trainers, settings.partition, settings.seed)
+    validators = _deal_validation(
+        splits, settings.validators, settings.partition, settings.validator_partition, settings.seed
     )
+    return Shards(trainers, validators, splits.test, splits.test_groups, splits)
 
 
 def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:
@@ -275,7 +344,18 @@ def find_source(directory: Path | None, seed: int) -> DataSource:
 def deal_examples(
     examples: Examples, shards: int, partition: str, seed: int, groups: npt.NDArray[np.str_] | None
 ) -> LazyShards:
-    """Divide examples by a scheme such as ``dirichlet:0.5``. **Raises** UsageError if it does not fit them."""
+    """Divide examples into shards.
+
+    Args:
+        examples: All N examples.
+        shards: Into how many parts.
+        partition: A scheme such as ``dirichlet:0.5``.
+        seed: The same seed gives the same division.
+        groups: The group of each example, of shape (N,), which the scheme ``groups`` needs.
+
+    Raises:
+        UsageError: If the scheme is invalid, or does not fit the examples.
+    """
     scheme = parse_scheme(partition)
     rows = assign_indices(read_labels(examples, scheme), shards, scheme, seed, groups)
     return LazyShards(examples, scheme, rows, groups)
@@ -290,10 +370,12 @@ def _deal_by_site(splits: Splits, trainers: LazyShards, seed: int) -> LazyShards
     scheme = trainers.scheme
     if scheme.name == "shared":
         return deal_examples(splits.validation, len(trainers), "shared", seed, None)
+
     trained, validated = np.split(_find_strata(splits, scheme), [len(splits.train)])
-    rows = assign_in_proportion(validated, [trained[own] for own in trainers.rows], seed)
-    for site, own in enumerate(rows):
-        if not len(own):
+    rows = assign_in_proportion(validated, [trained[shard_rows] for shard_rows in trainers.rows], seed)
+
+    for site, site_rows in enumerate(rows):
+        if not len(site_rows):
             groups = f" ({', '.join(trainers.groups[site])})" if trainers.groups else ""
             raise UsageError(
                 f"Each site validates on its own data, but no validation example is left for the site of trainer {site}"
@@ -305,24 +387,26 @@ def _deal_by_site(splits: Splits, trainers: LazyShards, seed: int) -> LazyShards
 def _find_strata(splits: Splits, scheme: ShardScheme) -> Indices:
     """Return the group or class by which the scheme divides each training example, and then each validation example."""
     if scheme.name != "groups":
-        classes = find_classes(
-            np.concatenate([read_labels(part, scheme) for part in (splits.train, splits.validation)])
-        )
+        labels = np.concatenate([read_labels(splits.train, scheme), read_labels(splits.validation, scheme)])
+        classes = find_classes(labels)
         if classes is None:
             raise UsageError(f"The validation data has too many different labels for {scheme}; use iid or groups.")
         return classes
+
     if splits.groups is None or splits.validation_groups is None:
         raise UsageError(
             f"--validator-partition {BY_SITE} needs the group of each validation example; pass validation_groups to "
             "Splits."
         )
-    return np.unique(np.concatenate([splits.groups, splits.validation_groups]), return_inverse=True)[1]
+    _, group_numbers = np.unique(np.concatenate([splits.groups, splits.validation_groups]), return_inverse=True)
+    return group_numbers
 
 
 def _deal_validation(splits: Splits, shards: int, trainer_partition: str, partition: str, seed: int) -> LazyShards:
     if partition == BY_SITE:
         trainers = _deal_training(splits, shards, trainer_partition, seed)
         return _deal_by_site(splits, trainers, derive_seed(seed, "validation shards"))
+
     groups = splits.validation_groups
     count = 0 if groups is None else len(np.unique(groups))
     if partition == "groups" and count < shards:
@@ -331,6 +415,7 @@ def _deal_validation(splits: Splits, shards: int, trainer_partition: str, partit
             f"data has {count}; use fewer validators, --partition-by for a table, or validation_groups in your own "
             "Splits."
         )
+
     try:
         return deal_examples(splits.validation, shards, partition, derive_seed(seed, "validation shards"), groups)
     except UsageError as error:

@@ -27,7 +27,7 @@ from flobc.learning.task_api.model_constants import describe_disagreement, descr
 from flobc.learning.task_api.model_digest import compute_model_digest
 from flobc.learning.task_api.model_files import FILE_PREFIX, describe_other_file
 from flobc.learning.task_api.model_spec import build_layout, build_model_spec, list_without_constants
-from flobc.learning.task_api.task import DataSource, Task, Vector
+from flobc.learning.task_api.task import DataSource, Examples, Task, Vector
 from flobc.learning.task_api.train_settings import (
     OWN_OPTIMIZER,
     TrainSettings,
@@ -39,7 +39,7 @@ from flobc.learning.user_code.task_code import compute_code_digest, find_task_co
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.ports.stores import MAX_MODEL_BYTES
-from flobc.preparation.data_shards import LazyShards, Shards, build_shards, find_source
+from flobc.preparation.data_shards import Shards, build_shards, find_source, get_groups
 from flobc.preparation.member_names import NO_NAMES, GivenNames, name_members
 from flobc.preparation.presets import WARNINGS
 from flobc.preparation.resolve import CHUNK_SIZE, fit_to_model
@@ -62,7 +62,17 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class PreparedChain:
-    """The data from which a run in one process creates its nodes. ``names`` also has the nodes that join later."""
+    """The data from which a run in one process creates its nodes.
+
+    Attributes:
+        task: The task that all nodes share.
+        settings: The settings, with the codec, chunk size and learning rate that suit the model.
+        genesis: Block 0 of the chain.
+        initial_model: The model that the genesis names, of shape (D,).
+        trainers: The trainers' keys, in the order of their numbers.
+        validators: The validators' keys, likewise.
+        names: Each node's name by its public key, also of the nodes that join later.
+    """
 
     task: Task
     settings: ResolvedSettings
@@ -97,16 +107,25 @@ def prepare_chain(
 ) -> PreparedChain:
     """Return the data from which a run in one process creates its nodes.
 
-    ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed. ``shards`` saves
-    loading the data again, and names the trainers after their sites, unless ``given_names`` names them.
+    Args:
+        settings: The result of ``resolve``.
+        task: Describes the model, and computes the first one.
+        keys: The trainers' and the validators' keys. By default, they are derived from the seed.
+        shards: The nodes' data. It saves loading the data again, and names the trainers after their sites.
+        given_names: The user's names for the nodes, which replace all others.
 
-    **Raises** UsageError if no chain can run with these parameters.
+    Raises:
+        UsageError: If no chain can run with these parameters.
     """
     trainers, validators = keys or derive_identities(settings)
-    members = [key.public_key for key in trainers], [key.public_key for key in validators]
     names = name_members(trainers, validators, shards, given_names)
-    genesis, initial = build_genesis(settings, task, *members, find_agreements(settings, task, trainers, shards), names)
+    agreements = find_agreements(settings, task, trainers, shards)
+
+    trainer_keys = [trainer.public_key for trainer in trainers]
+    validator_keys = [validator.public_key for validator in validators]
+    genesis, initial = build_genesis(settings, task, trainer_keys, validator_keys, agreements, names)
     warn_of_single_step(settings.training, settings.params)
+
     fitted = fit_to_model(settings, task, genesis.model)
     return PreparedChain(task, fitted, genesis, initial, trainers, validators, names)
 
@@ -124,16 +143,28 @@ def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
 def find_agreements(
     settings: ResolvedSettings, task: Task, trainers: Sequence[Identity], shards: Shards | None = None
 ) -> Agreements:
-    """Return what the settings say about the ``trainers``, which are in their own order.
+    """Return what the settings say about single trainers, by their keys instead of their numbers or sites.
 
-    Without ``shards``, the data is loaded if it is needed. **Raises** ParameterError if a name is not a trainer's.
+    Args:
+        settings: Have ``sizes`` and ``known_to_differ``.
+        task: Loads the data, if that is needed and ``shards`` is None.
+        trainers: The trainers, in the order of their numbers.
+        shards: The nodes' data, if it is loaded.
+
+    Raises:
+        ParameterError: If a name is not that of a site, or could mean several.
     """
-    keys = [key.public_key for key in trainers]
+    keys = [trainer.public_key for trainer in trainers]
     names = [] if settings.known_to_differ == NO_TRAINERS else settings.known_to_differ.split(",")
-    needs_data = settings.sizes == SHARD_SIZES or (names and settings.partition == "groups")
-    data = (shards or build_shards(settings, task)).trainers if needs_data else ()
-    groups = data.groups if isinstance(data, LazyShards) else []
-    differing = [keys[index] for index in (_find_trainers(names, groups) if groups else map(int, names))]
+
+    data: Sequence[Examples] = ()
+    if settings.sizes == SHARD_SIZES or (names and settings.partition == "groups"):
+        data = (shards or build_shards(settings, task)).trainers
+
+    groups = get_groups(data)
+    numbers = _find_trainers(names, groups) if groups else [int(name) for name in names]
+    differing = [keys[number] for number in numbers]
+
     if settings.sizes == NO_SIZES:
         return Agreements({}, differing)
     sizes = map(len, data) if settings.sizes == SHARD_SIZES else map(int, settings.sizes.split(","))
@@ -141,7 +172,7 @@ def find_agreements(
 
 
 def _find_trainers(names: Sequence[str], groups: Sequence[Sequence[str]]) -> list[int]:
-    """Return the numbers of the trainers that have the named sites. **Raises** ParameterError.
+    """Return the numbers of the trainers that have the named sites.
 
     A site's name may contain commas, at which the option's value was split. So ``names`` must have all of its parts.
     """
@@ -149,12 +180,15 @@ def _find_trainers(names: Sequence[str], groups: Sequence[Sequence[str]]) -> lis
     parts = {site: {part.strip() for part in site.split(",")} for site in by_site}
     named = [site for site in by_site if parts[site].issubset(names)]
     uses = Counter(part for site in named for part in parts[site])
-    if unknown := ",".join(name for name in names if name not in uses):
+
+    unknown = ",".join(name for name in names if name not in uses)
+    if unknown:
         shown = ", ".join(sorted(by_site)[:10]) + (", ..." if len(by_site) > 10 else "")
         raise ParameterError(
             "known_to_differ",
             f"--known-to-differ names {unknown!r}, but the data has no such site; choose from {shown}.",
         )
+
     for site in named:
         if all(uses[part] > 1 for part in parts[site]):
             raise ParameterError(
@@ -172,9 +206,21 @@ def build_genesis(
     agreements: Agreements | None = None,
     names: Mapping[bytes, str] | None = None,
 ) -> tuple[Genesis, Vector]:
-    """Return the genesis for these public keys and agreements, and the first model. ``names`` may have more keys.
+    """Create a chain's genesis, and warn of settings that reveal data or lack a defence.
 
-    **Shapes**: (D,). **Raises** UsageError if the settings do not fit the model.
+    Args:
+        settings: The result of ``resolve``. They are fitted to the model here.
+        task: Describes the model, and computes the first one. It may load data for this.
+        trainers: The public keys of the founding trainers, in any order.
+        validators: The public keys of the validators, in any order.
+        agreements: The trainers' agreed sizes, and which are known to differ.
+        names: The members' names by public key. It may have more keys.
+
+    Returns:
+        The genesis, and the first model, of shape (D,).
+
+    Raises:
+        UsageError: If the settings do not fit the model, or the model is too large.
     """
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(settings.data_directory, settings.seed))
@@ -183,33 +229,37 @@ def build_genesis(
         require_gradients(task)
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
     settings = fit_to_model(settings, task, spec)
+
     agreed = agreements or Agreements({}, ())
     params = set_known_to_differ(set_sizes(settings.params, agreed.sizes), agreed.known_to_differ)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     validate_agreements(params, "genesis")
-    members = tuple(sorted(validators))
-    founders = tuple(sorted(trainers))
-    validate_protection(params, len(members) or None)  # a proposal has none yet
+    validator_keys = tuple(sorted(validators))
+    trainer_keys = tuple(sorted(trainers))
+    validate_protection(params, len(validator_keys) or None)  # a proposal has none yet
+
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     metric = get_chain_metric(task)  # while a script still runs; the next two lines may stop it
     rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
     initial = compute_first_model(task, spec, settings.seed)
+
     genesis = Genesis(
         version=PROTOCOL_VERSION,
         name=task.name,
         task=settings.task,
         training=encode_train_settings(settings.training),
-        salt=_choose_salt(settings, members),
+        salt=_choose_salt(settings, validator_keys),
         model=spec,
         initial_model=compute_model_digest(initial, spec.chunk_size),
-        validators=members,
-        trainers=founders,
+        validators=validator_keys,
+        trainers=trainer_keys,
         params=params,
         code=compute_code_digest(settings.task),
         metric=metric,
-        names={key: names[key] for key in (*members, *founders)} if names else {},
+        names={key: names[key] for key in validator_keys + trainer_keys} if names else {},
     )
     validate_metric(genesis.metric)
+
     _warn_of_small_samples(params, len(genesis.trainers))
     if not params.privacy.noise:
         _warn_of_embeddings(task)
@@ -219,7 +269,8 @@ def build_genesis(
 
 
 def _validate_size(task: Task) -> None:
-    if 4 * (size := task.model_info().size) > MAX_MODEL_BYTES:
+    size = task.model_info().size
+    if 4 * size > MAX_MODEL_BYTES:
         raise UsageError(
             f"{task.name} trains {size:,} weights, but the limit is {MAX_MODEL_BYTES // 4:,} ({MAX_MODEL_BYTES >> 30} "
             "GiB in float32); freeze some of them, or train an adapter such as LoRA (`flobc docs sizing`)."
@@ -227,9 +278,20 @@ def _validate_size(task: Task) -> None:
 
 
 def rehearse_export(task: Task, name: str, model: ModelSpec, source: DataSource) -> None:
-    """Let the task of this ``name`` try its export, if it can. **Raises** UsageError."""
+    """Let a task try its export, if it can, so that it does not fail only after the training.
+
+    Args:
+        task: The task of a new chain.
+        name: The name by which a user's task can be imported again.
+        model: The chain's description of the model.
+        source: The data with which such a copy describes its model.
+
+    Raises:
+        UsageError: If the export would fail.
+    """
     if has_capability(task, RehearsingTask):
-        task.rehearse_export(model, partial(_import_task, name, source) if find_task_code(name) else None)
+        import_again = partial(_import_task, name, source) if find_task_code(name) else None
+        task.rehearse_export(model, import_again)
 
 
 def _import_task(name: str, source: DataSource) -> Task:
@@ -240,14 +302,19 @@ def _import_task(name: str, source: DataSource) -> Task:
 
 
 def _warn_of_embeddings(task: Task) -> None:
-    if names := task.model_info().embeddings:
-        advice = "(--tune lora, or requires_grad_(False) in a task), or use --dp-epsilon"
-        logger.warning(
-            "The public models reveal which words or ids occur in the training data, because embeddings are trained "
-            "(%s). For private data, freeze them %s (`flobc docs leakage`).",
-            ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
-            "with requires_grad_(False)" if has_capability(task, ProcessTask) else advice,
-        )
+    names = task.model_info().embeddings
+    if not names:
+        return
+
+    advice = "(--tune lora, or requires_grad_(False) in a task), or use --dp-epsilon"
+    if has_capability(task, ProcessTask):
+        advice = "with requires_grad_(False)"
+    logger.warning(
+        "The public models reveal which words or ids occur in the training data, because embeddings are trained "
+        "(%s). For private data, freeze them %s (`flobc docs leakage`).",
+        ", ".join(names[:3]) + (", ..." if len(names) > 3 else ""),
+        advice,
+    )
 
 
 def _choose_salt(settings: ResolvedSettings, validators: Sequence[bytes]) -> bytes:
@@ -276,59 +343,77 @@ def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
 
 
 def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
-    """Return the first model of a chain with this seed. **Shapes**: (D,)."""
+    """Return the first model of a chain, of shape (D,).
+
+    Args:
+        task: Draws the initial weights.
+        spec: The chain's description of the model, against which they are checked.
+        seed: The chain's seed.
+    """
     return check_model(task.initial_vector(derive_seed(seed, "model")), build_layout(spec))
 
 
 def validate_same_model(task: Task, genesis: Genesis) -> None:
     """Check that a task's model is the same as the chain's, including frozen tensors (CHAIN-19).
 
-    **Raises** UsageError that names the first different tensor.
+    Raises:
+        UsageError: If it is not. The message names the first different constant or tensor.
     """
     info = task.model_info()
     agreed = list_model_constants(genesis.model)
     is_script = has_capability(task, ProcessTask)
-    if sentence := describe_disagreement(f"Here, {task.name}", dict(info.constants), agreed, is_script=is_script):
-        raise UsageError(sentence)
-    if sentence := describe_other_clock(task.name, dict(info.constants), agreed):
-        logger.warning("%s", sentence)
-    ours = list_without_constants(build_model_spec(info, genesis.model.chunk_size))
-    theirs = list_without_constants(genesis.model)
-    if ours == theirs:
+    disagreement = describe_disagreement(f"Here, {task.name}", dict(info.constants), agreed, is_script=is_script)
+    if disagreement:
+        raise UsageError(disagreement)
+
+    warning = describe_other_clock(task.name, dict(info.constants), agreed)
+    if warning:
+        logger.warning("%s", warning)
+
+    local_tensors = list_without_constants(build_model_spec(info, genesis.model.chunk_size))
+    chain_tensors = list_without_constants(genesis.model)
+    if local_tensors == chain_tensors:
         return
-    for mine, other in zip(ours, theirs, strict=False):
-        if other.name.startswith(FILE_PREFIX) and mine != other:
-            raise UsageError(describe_other_file(other.name.removeprefix(FILE_PREFIX)))
-        if mine.name != other.name:
+
+    for local, on_chain in zip(local_tensors, chain_tensors, strict=False):
+        if local == on_chain:
+            continue
+        if on_chain.name.startswith(FILE_PREFIX):
+            raise UsageError(describe_other_file(on_chain.name.removeprefix(FILE_PREFIX)))
+        if local.name != on_chain.name:
             break
-        if mine.name == ENCODING and mine != other:
-            raise UsageError(
-                f"The data of {task.name} is encoded differently here than on the chain: it has changed, or belongs to "
-                "another party. Use the data or schema with which the chain was created, or begin a new chain from "
-                "its exported model with --start-from (`flobc docs data`)."
-            )
-        if dataclasses.replace(mine, digest=other.digest) == other:
-            if mine.digest == other.digest:
-                continue
-            raise UsageError(
-                f"The frozen tensor {mine.name} of {task.name} has other values here than on the chain; use the "
-                "weights with which the chain was created."
-            )
-        if (
-            "frozen" in (mine.kind, other.kind)
-            and dataclasses.replace(mine, kind=other.kind, digest=other.digest) == other
-        ):
-            party = "this party" if mine.kind == "frozen" else "the maker of the genesis"
-            raise UsageError(
-                f"The tensor {mine.name} of {task.name} is of kind {mine.kind} here, but {other.kind} on the chain. "
-                f"The kind comes from a trial training step, which needs examples. Check that {party} had "
-                "examples. If so, the two models differ."
-            )
-        raise UsageError(
-            f"The tensor {mine.name} of {task.name} is {_describe(mine)} here, but {_describe(other)} on the chain; "
-            "use the model with which the chain was created."
-        )
+        raise UsageError(_describe_difference(task.name, local, on_chain))
     raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
+
+
+def _describe_difference(task: str, local: TensorSpec, on_chain: TensorSpec) -> str:
+    """Return how two tensors of the same name differ, and what to do."""
+    if local.name == ENCODING:
+        return (
+            f"The data of {task} is encoded differently here than on the chain: it has changed, or belongs to "
+            "another party. Use the data or schema with which the chain was created, or begin a new chain from "
+            "its exported model with --start-from (`flobc docs data`)."
+        )
+
+    if dataclasses.replace(local, digest=on_chain.digest) == on_chain:
+        return (
+            f"The frozen tensor {local.name} of {task} has other values here than on the chain; use the "
+            "weights with which the chain was created."
+        )
+
+    differs_only_in_kind = dataclasses.replace(local, kind=on_chain.kind, digest=on_chain.digest) == on_chain
+    if differs_only_in_kind and "frozen" in (local.kind, on_chain.kind):
+        party = "this party" if local.kind == "frozen" else "the maker of the genesis"
+        return (
+            f"The tensor {local.name} of {task} is of kind {local.kind} here, but {on_chain.kind} on the chain. "
+            f"The kind comes from a trial training step, which needs examples. Check that {party} had "
+            "examples. If so, the two models differ."
+        )
+
+    return (
+        f"The tensor {local.name} of {task} is {_describe(local)} here, but {_describe(on_chain)} on the chain; "
+        "use the model with which the chain was created."
+    )
 
 
 def _describe(tensor: TensorSpec) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from flobc.config.process_names import name_by_number
 from flobc.errors import UsageError
-from flobc.preparation.data_shards import LazyShards, Shards
+from flobc.preparation.data_shards import Shards, get_groups
 from flobc.protocol.identity import Identity
 from flobc.protocol.names import is_valid_name, validate_name
 
@@ -53,18 +53,25 @@ def name_members(
     """
     trainer_names = given.trainers or _name_after_sites(shards) or _number_nodes("trainer", len(trainers))
     validator_names = given.validators or _number_nodes("validator", len(validators))
-    keys = (identity.public_key for identity in (*trainers, *validators))
-    return dict(zip(keys, (*trainer_names, *validator_names), strict=True))
+    keys = [identity.public_key for identity in [*trainers, *validators]]
+    return dict(zip(keys, [*trainer_names, *validator_names], strict=True))
 
 
 def order_by_site(trainers: Sequence[Identity], shards: Shards, names: Mapping[bytes, str]) -> tuple[Identity, ...]:
     """Return the trainers of a resumed run in the order in which each gets the site that it is named after.
 
     Sites are dealt by size, so new rows can change their order. If the data has other sites now, the order stays.
+
+    Args:
+        trainers: The trainers, in their stored order.
+        shards: The data as it is divided now.
+        names: The names on the chain, by public key.
     """
     by_name = {names.get(trainer.public_key): trainer for trainer in trainers}
     sites = _name_after_sites(shards)
-    return tuple(by_name[site] for site in sites) if by_name.keys() == set(sites) else tuple(trainers)
+    if by_name.keys() != set(sites):
+        return tuple(trainers)
+    return tuple(by_name[site] for site in sites)
 
 
 def _number_nodes(role: str, count: int) -> list[str]:
@@ -73,7 +80,7 @@ def _number_nodes(role: str, count: int) -> list[str]:
 
 def _name_after_sites(shards: Shards | None) -> list[str]:
     """Return the trainers' names if each has exactly one group of the data, and these give distinct names."""
-    groups = shards.trainers.groups if shards is not None and isinstance(shards.trainers, LazyShards) else []
+    groups = [] if shards is None else get_groups(shards.trainers)
     if any(len(own) != 1 for own in groups):
         return []
 

@@ -47,7 +47,9 @@ def choose_private_task(task: str) -> str:
     'data:patients.csv?label=outcome&schema=schema.json&model=linear'
     """
     table = _find_table(task)
-    return task if table is None or table.model or table.start_from else str(replace(table, model="linear"))
+    if table is None or table.model or table.start_from:
+        return task
+    return str(replace(table, model="linear"))
 
 
 def _parse_data_task(task: str) -> TaskUri | None:
@@ -80,11 +82,13 @@ def derive_training(values: Given, asked: Given, *, has_end: bool) -> Given:
     derived["server_optimizer"] = "none"  # the learning rate and its schedule were chosen without one
     if _find_table(values["task"]):
         derived["dp_clip"] = round(TABLE_CLIP * MICRO)
+
     options = _parse_data_task(values["task"])
     has_images = options is not None and not options.schema  # all other private data has one
     rate = IMAGE_LEARNING_RATE if has_images else LEARNING_RATE
-    ends = has_end and values["dp_epsilon"] and values["rounds"] > values["warmup_rounds"]
-    if not ends or asked.get("schedule") == "constant":
+
+    can_decay = has_end and values["dp_epsilon"] and values["rounds"] > values["warmup_rounds"]
+    if not can_decay or asked.get("schedule") == "constant":
         return {**derived, "learning_rate": rate / 2}
     return {**derived, "learning_rate": rate, "schedule": "linear", "schedule_rounds": values["rounds"]}
 
@@ -92,18 +96,21 @@ def derive_training(values: Given, asked: Given, *, has_end: bool) -> Given:
 def validate_private(values: Given) -> None:
     """Check that a trainer takes one private step, and that each example affects only one trainer's updates.
 
-    **Raises** UsageError.
+    Raises:
+        UsageError: If a training setting, the partition or the data's encoding would break the privacy guarantee.
     """
     for name, fixed in _FIXED.items():
         if values[name] != fixed:
             flag = PARAMETERS[name].flag
             raise ParameterError(name, f"Differential privacy needs {flag} {fixed}; leave {flag} out.")
+
     if values["partition"] == "shared":
         raise ParameterError(
             "partition",
             "With differential privacy, trainers cannot share their examples, because each of them would reveal a part "
             "of every example; choose another --partition.",
         )
+
     options = _parse_data_task(values["task"])
     if options and not is_pretrained(options.model):  # otherwise it may be images, which only the task can tell
         require_private_encoding(options)
@@ -116,7 +123,11 @@ def validate_private(values: Given) -> None:
 
 
 def validate_budget(values: Given) -> None:
-    """Check that the trainers' privacy budget lasts for all rounds. **Raises** ParameterError."""
+    """Check that the trainers' privacy budget lasts for all rounds.
+
+    Raises:
+        ParameterError: If it does not. The message says which budget would.
+    """
     privacy = PrivacyParams(values["dp_noise_multiplier"], values["dp_clip"], values["dp_delta"])
     affordable = count_affordable(privacy, values["dp_epsilon"])
     if affordable is not None and affordable < values["rounds"]:

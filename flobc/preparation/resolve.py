@@ -1,6 +1,6 @@
 """Turn what a user asks for into the settings of a chain. Every way in calls ``resolve``.
 
-**Theory of operation.** A way in (command line, Python, scenario, experiment, load plan, chart) only collects the
+Theory of operation: a way in (command line, Python, scenario, experiment, load plan, chart) only collects the
 values that the user gave. ``resolve`` then fills in all others, always in this order; a later step wins:
 
 1. the declared defaults, and the task's own training settings;
@@ -114,24 +114,29 @@ def resolve(
         purpose: What the settings are for. Some parameters serve only one purpose.
         in_force: The stored chain's validators and params, if a plan may have replaced those of its genesis.
 
-    **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
-    DataError if the stored chain is damaged.
+    Raises:
+        ParameterError: If a value would have no effect, or contradicts another value or the stored chain.
+        DataError: If the stored chain is damaged.
 
     Examples:
         >>> settings, _ = resolve(read_values({"task": "synthetic", "dp_epsilon": 1.0}))
         >>> settings.params.privacy.noise > 0, settings.sources["dp_noise_multiplier"]
         (True, 'follows from --dp-epsilon')
     """
-    asked = _read_request(given, purpose) | ({} if task is None else {"task": task.name})
+    asked = _read_request(given, purpose)
+    if task is not None:
+        asked["task"] = task.name
     if purpose in WITH_SERVICES:
         validate_paths(asked.get("task", ""))  # now, because its nodes would refuse to start
+
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)
         genesis = load_genesis(directory)
         stored = load_settings(directory, genesis.params)
         if in_force is not None:
             stored = _apply_configuration(stored, genesis.params, in_force)
-        values = _continue(stored, asked, task, directory, purpose)
+        values = _resolve_resumed(stored, asked, task, directory, purpose)
+
         allow_stored_code(directory, asked.get("task"), asked.get("attack", ()), is_object=task is not None)
         if task is None:
             validate_same_code(stored.task, genesis.code)
@@ -139,38 +144,47 @@ def resolve(
             _ask_task(task, stored.trainers, asked)  # only now, because its code must be checked first
     else:
         stored = ResolvedSettings()
-        values, task = _begin(asked, task, purpose)
-    return Resolution(_finish(stored, values, asked, purpose), task)
+        values, task = _resolve_new(asked, task, purpose)
+
+    return Resolution(_build_settings(stored, values, asked, purpose), task)
 
 
 def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
     """Return the settings with which a stored run would continue, without importing the code that it names.
 
-    So unlike ``resolve``, this does not notice a value that the task ignores. **Raises** like ``resolve``.
+    So unlike ``resolve``, this does not notice a value that the task ignores.
+
+    Raises:
+        ParameterError: If a value contradicts another value or the stored chain.
+        DataError: If the stored chain is damaged.
     """
     asked = _read_request(given, "run")
     validate_no_simulation(directory)
     genesis = load_genesis(directory)
     stored = load_settings(directory, genesis.params)
-    settings = _finish(stored, _continue(stored, asked, None, directory, "run"), asked, "run")
+
+    values = _resolve_resumed(stored, asked, None, directory, "run")
+    settings = _build_settings(stored, values, asked, "run")
     sources = {"codec": _MODEL, "chunk_size": _MODEL, **settings.sources}
     return dataclasses.replace(settings, chunk_size=genesis.model.chunk_size, sources=sources)
 
 
 def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
-    """Return the user's values as a chain holds them. **Raises** ParameterError if one does not serve the purpose."""
+    """Return the user's values as a chain holds them, and refuse those that do not serve the purpose."""
     asked = _expand(given)
     for name in asked:
-        if reason := PARAMETERS[name].explain_refusal(purpose):
+        reason = PARAMETERS[name].explain_refusal(purpose)
+        if reason:
             raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
     return asked
 
 
-def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
-    """Return the values as settings. **Raises** ParameterError if one has no effect, or the budget is too small."""
+def _build_settings(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
+    """Return the values as settings, after checking that each has an effect and that the privacy budget lasts."""
     _require_read(values, asked)
     if _has_end(purpose, asked):  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
+
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
     validate_protection(settings.params)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
@@ -221,9 +235,13 @@ def _list_implied(name: str, rule: Any) -> dict[str, Any]:
     """Return the values that come with the choice of a rule: the defaults of its arguments, and those of IMPLIED."""
     if parse_pinned(rule) is not None:  # a plug-in changes nothing else, so that it can be tried with any preset
         return {}
-    by_rule = {
-        each: expand_arguments(read_values(values)) for (owner, each), values in IMPLIED.items() if owner == name
-    }
+
+    by_rule = {}
+    for (parameter, choice), values in IMPLIED.items():
+        if parameter == name:
+            by_rule[choice] = expand_arguments(read_values(values))
+
+    # What any other choice has implied goes back to its default.
     names = {other for values in by_rule.values() for other in values}
     names.update(item.name for item in PARAMETERS[name].list_arguments(rule).values())
     defaults = {other: PARAMETERS[other].default for other in sorted(names)}
@@ -255,26 +273,33 @@ def _load_task(name: str) -> Task:
         raise ParameterError("task", str(error)) from error
 
 
-def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
+def _resolve_new(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
     """Return the values of a new chain, and its task."""
     values = _Values(ResolvedSettings())
     known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
     if task is None and _is_private(known) and "task" in asked:
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
-    task = _load_task(asked.get("task", known["task"])) if task is None else task
+    if task is None:
+        task = _load_task(asked.get("task", known["task"]))
+
     suggested = _ask_task(task, known["trainers"], asked, is_private=_is_private(asked))
     preset = asked.get("preset") or suggested.get("preset", DEFAULT)
     reserved = _list_reserved(preset, purpose)
     suggested = {name: value for name, value in suggested.items() if name not in reserved}
+
+    # The order is that of the module's description: a later step wins.
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggested, TASK)
     _fit_rate_to_optimizer(values, asked)
     values.apply(asked, GIVEN)
+
     if not _has_end(purpose, asked):
-        _require_no_end({name: suggested[name] for name in suggested if name.startswith("dp_")} | asked)
+        suggested_privacy = {name: value for name, value in suggested.items() if name.startswith("dp_")}
+        _require_no_end(suggested_privacy | asked)
     for derived, source in _derive(values.by_name, asked, purpose):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
+
     _validate_combination(values.by_name, asked, purpose)
     if values.by_name["codec"] == AUTO:
         values.sources["codec"] = _MODEL  # the genesis will hold only the result
@@ -307,9 +332,10 @@ def _list_training(task: Task) -> dict[str, Any]:
 
 
 def _ask_task(task: Task, trainers: int, asked: Given, *, is_private: bool = False) -> Given:
-    """Return the task's suggestions. **Raises** ParameterError if the task ignores a value of the user."""
+    """Return the task's suggestions, and refuse a value of the user that the task would ignore."""
     validate_capabilities(task)
     suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
+
     unread = dict(suggestions.unread)
     if has_capability(task, PartitionedTask):
         unread |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
@@ -321,14 +347,18 @@ def _ask_task(task: Task, trainers: int, asked: Given, *, is_private: bool = Fal
         if name in unread:
             flag = PARAMETERS[name].flag
             raise ParameterError(name, f"{flag} has no effect on {task.name}, because {unread[name]}; leave it out.")
+
+    suggested = dict(suggestions.values)
+    if not is_private:
+        suggested |= suggestions.without_privacy
     try:
-        return _expand(read_values({**suggestions.values, **({} if is_private else suggestions.without_privacy)}))
+        return _expand(read_values(suggested))
     except UsageError as error:
         raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
 
 
 def _require_no_end(asked: Given) -> None:
-    """Check that nothing depends on the last round of a system, which may run forever. **Raises** ParameterError."""
+    """Check that nothing depends on the last round of a system, which may run forever."""
     if asked.get("dp_epsilon") and not asked.get("dp_noise_multiplier"):
         raise ParameterError(
             "dp_epsilon",
@@ -340,8 +370,12 @@ def _require_no_end(asked: Given) -> None:
 
 
 def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Given, str]]:
-    """Yield the values that follow from others, each time with what they follow from."""
+    """Yield the values that follow from others, each time with what they follow from.
+
+    The caller applies each result to ``values`` before it takes the next, so later steps see the earlier ones.
+    """
     yield {"data_dir": get_data_directory()}, "the environment"
+
     if values["trainers"] > values["max_trainers"]:
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if values["validator_partition"] == BY_SITE:
@@ -350,6 +384,7 @@ def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Giv
         yield {"min_updates": values["trainers"]}, "--secure-aggregation with fewer than 4 validators"
     if purpose != "study" and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
+
     if values["schedule"] != "constant" and ("schedule" in asked or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
     if values["optimizer"] != "sgd" and not _is_private(values):
@@ -357,6 +392,7 @@ def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Giv
             is_default = all(values[name] == PARAMETERS[name].default and name not in asked for name in defaults)
             if values[parameter] == rule and is_default:
                 yield read_values(defaults), f"--optimizer {values['optimizer']}"
+
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
         yield privacy_defaults.derive_training(values, asked, has_end=_has_end(purpose, asked)), "differential privacy"
@@ -386,16 +422,18 @@ def explain_masking_minimum(member: str) -> str:
 
 
 def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
-    """Check what no single value shows. **Raises** ParameterError."""
+    """Check what no single value shows."""
     _validate_training(values, asked)
     if purpose == "run" and values["admission"] != "allowlist":
         raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
+
     if values["secure_aggregation"] and values["rounds"] == 1:
         raise ParameterError(
             "rounds", "With secure aggregation, the first round only records the masking keys; give --rounds 2 or more."
         )
     if values["secure_aggregation"] and values["admission"] == "allowlist" and values["trainers"] < MIN_MASKED_UPDATES:
         raise ParameterError("trainers", f"{explain_masking_minimum('trainer')}; raise --trainers.")
+
     is_by_site = values["validator_partition"] == BY_SITE
     if is_by_site and values["validators"] != values["trainers"]:
         raise ParameterError(
@@ -403,11 +441,14 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
             f"With --validator-partition {BY_SITE}, each of the {values['trainers']} trainers has its own validator; "
             "leave --validators out.",
         )
-    for name in ("partition",) if is_by_site else ("partition", "validator_partition"):
+    schemes = ["partition"] if is_by_site else ["partition", "validator_partition"]
+
+    for name in schemes:
         try:
             parse_scheme(values[name])
         except UsageError as error:
             raise ParameterError(name, str(error)) from error
+
     _validate_sizes(values["sizes"], values["trainers"], purpose)
     if values["known_to_differ"] != NO_TRAINERS and values["partition"] != "groups":  # only the data knows its sites
         _validate_numbers(values["known_to_differ"], values["trainers"])
@@ -433,11 +474,12 @@ def _validate_training(values: Given, asked: Given) -> None:
 
 
 def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
-    """Check that ``sizes`` gives one size to each trainer. **Raises** ParameterError."""
+    """Check that ``sizes`` gives one size to each trainer."""
     if sizes == NO_SIZES:
         return
     if sizes == SHARD_SIZES and purpose == "study":
         raise ParameterError("sizes", "Only a site knows the size of its data; give --sizes a number for each trainer.")
+
     count = len(sizes.split(","))
     if sizes != SHARD_SIZES and count != trainers:
         raise ParameterError(
@@ -462,31 +504,29 @@ def _apply_configuration(stored: ResolvedSettings, first: ChainParams, in_force:
     )
 
 
-def _continue(
+def _resolve_resumed(
     stored: ResolvedSettings, asked: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
 ) -> _Values:
     """Return the values with which a stored chain continues."""
     values = _Values(stored)
     if "task" in asked and stored.params.privacy.noise and task is None:
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
-    # An object's own training settings may have been edited. The genesis has no digest of its code to show this.
-    own = {} if task is None else _list_training(task)
-    suggested = {} if task is None else _ask_task(task, stored.trainers, asked)
-    own = {name: value for name, value in own.items() if suggested.get(name, value) != values.by_name[name]}
-    wanted = {name: value for name, value in own.items() if stored.sources.get(name) == TASK} | asked
+
+    edited = {} if task is None else _list_edited_training(task, stored, values, asked)
     steered = {name: value for name, value in asked.items() if purpose == "run" and PARAMETERS[name].is_steerable}
-    for name, value in wanted.items():
+    for name, value in (edited | asked).items():
         item = PARAMETERS[name]
         # Running services would not notice a new value. They are restarted only for another last round.
         may_change = name in steered or (item.node and (purpose == "run" or name == "rounds"))
         was_auto = (name, value) == ("codec", AUTO) and stored.sources.get(name, _MODEL) == _MODEL
         if value != values.by_name[name] and not may_change and not was_auto:
-            anew = ", or start a new run with --new" if purpose == "run" else ""
+            or_new = ", or start a new run with --new" if purpose == "run" else ""
             raise ParameterError(
                 name,
                 f"The {purpose} in {directory} has {item.flag} {item.show(values.by_name[name])}, but you asked for "
-                f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{anew}.",
+                f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{or_new}.",
             )
+
     values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
     if purpose == "run":
         _validate_rounds(values.by_name["rounds"], directory)
@@ -494,10 +534,26 @@ def _continue(
     return values
 
 
+def _list_edited_training(task: Task, stored: ResolvedSettings, values: _Values, asked: Given) -> dict[str, Any]:
+    """Return the training settings that a run took from its task, and that this task object has changed since.
+
+    The genesis has no digest of an object's code that would show such an edit.
+    """
+    own = _list_training(task)
+    suggested = _ask_task(task, stored.trainers, asked)
+
+    edited = {}
+    for name, value in own.items():
+        if stored.sources.get(name) == TASK and suggested.get(name, value) != values.by_name[name]:
+            edited[name] = value
+    return edited
+
+
 def _steer(values: _Values, asked: Given, directory: Path) -> None:
     """Give a stored run other training settings. A schedule that was to end with the run is extended with it."""
-    known = values.by_name
+    known = values.by_name  # no copy, so it shows what is applied below
     changed = {name: value for name, value in asked.items() if value != known[name]}
+
     first_round = load_height(directory) + 2  # the next block carries out the plan
     if known["rounds"] < first_round:
         for name, value in changed.items():
@@ -508,12 +564,14 @@ def _steer(values: _Values, asked: Given, directory: Path) -> None:
                 f"could apply only from round {first_round} on; raise --rounds, or start a new run with --new.",
             )
         return
+
     follows_rounds = known["schedule"] == "constant" or values.sources.get("schedule_rounds") == _ROUNDS
     values.apply(changed, GIVEN)
     if "schedule_rounds" in asked:
         values.sources["schedule_rounds"] = GIVEN
     elif follows_rounds and known["schedule"] != "constant" and known["rounds"] > known["schedule_rounds"]:
         values.apply({"schedule_rounds": known["rounds"]}, _ROUNDS)
+
     _validate_training(known, asked)
 
 
@@ -528,23 +586,30 @@ def _validate_rounds(rounds: int, directory: Path) -> None:
 
 
 def _require_read(values: _Values, asked: Given) -> None:
-    """Check that something reads each value of the user. **Raises** ParameterError."""
+    """Check that something reads each value of the user."""
     for name in asked:
-        if problem := PARAMETERS[name].explain_unread(values.by_name):
+        problem = PARAMETERS[name].explain_unread(values.by_name)
+        if problem:
             raise ParameterError(name, problem)
 
 
 def change_params(params: ChainParams, given: Given) -> ChainParams:
-    """Return the params of a running chain with the user's values, for a plan. **Raises** ParameterError."""
+    """Return the params of a running chain with the user's values, for a plan.
+
+    Raises:
+        ParameterError: If a value would have no effect, or is invalid.
+    """
     asked = _expand(given)
     before = ResolvedSettings(params=params)
     values = _Values(before)
     values.apply(asked, GIVEN)
+
     # A new rule has brought the defaults of its arguments, but no plan may change the scale (CHAIN-13).
     derived = {"scoring.scale": params.scoring.probe_shift}
     if params.privacy.noise and values.by_name["scoring"] != params.scoring.mode:
         derived |= privacy_defaults.derive_scoring(values.by_name)
     values.apply({name: value for name, value in derived.items() if name not in asked}, "the chain")
+
     _require_read(values, asked)
     return write_values(before, values.by_name).params
 
@@ -552,15 +617,23 @@ def change_params(params: ChainParams, given: Given) -> ChainParams:
 def change_training(state: ChainState, given: Given, task: Task | None) -> TrainSettings:
     """Return the training settings of a running chain with the user's values, for a plan.
 
-    **Raises** UsageError if a value has no effect on the chain, or on its ``task`` if that is known.
+    Args:
+        state: The chain's newest state, with the settings in force.
+        given: The user's values, by parameter.
+        task: The chain's task, if it is known here. It may say that it ignores a value.
+
+    Raises:
+        UsageError: If a value would have no effect, or the schedule would have ended already.
     """
     before = ResolvedSettings(params=state.params, training=decode_train_settings(state.configuration.training))
     values = _Values(before)
     values.apply(given, GIVEN)
+
     if task is not None:
         _ask_task(task, len(state.core.trainers), given)
     _require_read(values, given)
     _validate_training(values.by_name, given)
+
     has_ended = values.by_name["schedule"] != "constant" and values.by_name["schedule_rounds"] <= state.height
     if has_ended and given.keys() & {"learning_rate", "schedule", "schedule_rounds"}:
         raise ParameterError(
@@ -574,7 +647,14 @@ def change_training(state: ChainState, given: Given, task: Task | None) -> Train
 def set_members(
     settings: ResolvedSettings, *, trainers: int = 0, validators: int = 0, operator: bytes | None = None
 ) -> ResolvedSettings:
-    """Return the settings with the members that keys determine. What is not given stays."""
+    """Return the settings with the members that keys determine.
+
+    Args:
+        settings: The settings before the keys were known.
+        trainers: The number of trainers; 0 keeps it.
+        validators: The number of validators; 0 keeps it.
+        operator: The public key that signs invitations; None keeps it.
+    """
     admission = settings.params.admission
     admission = dataclasses.replace(admission, operator=operator or admission.operator)
     return dataclasses.replace(
@@ -604,6 +684,7 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int
     """
     if params.codec != AUTO:
         return params
+
     rule = params.aggregation.rule
     may_need_dense = rule in COORDINATE_RULES or rule not in RULES  # nothing is known about a plug-in
     is_adapter = not is_sgd and frozen >= _BASE_PER_ADAPTER * trained
@@ -613,26 +694,39 @@ def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool, frozen: int
 
 
 def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
-    """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen."""
+    """Return the settings with the codec, chunk size and learning rate that suit the model, unless they were chosen.
+
+    Args:
+        settings: The result of ``resolve``.
+        task: Says whether it trains with its own loop, and which optimizer its model brings.
+        model: Gives the numbers of trained and frozen parameters.
+    """
     return _fit_codec(fit_training(settings, task), task, model)
 
 
 def fit_training(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
     """Return the settings with the model's optimizer and learning rate, if it has them and the user chose none."""
-    brought = list_model_settings(task.model_info())
-    taken = {name: value for name, value in brought.items() if settings.sources.get(name) == TASK}
+    of_model = list_model_settings(task.model_info())
+    taken = {name: value for name, value in of_model.items() if settings.sources.get(name) == TASK}
     sources = {**settings.sources, **dict.fromkeys(taken, _MODEL)}
     return dataclasses.replace(settings, training=dataclasses.replace(settings.training, **taken), sources=sources)
 
 
 def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
-    """Return whether new settings, once fitted to the model, equal those of a stored run."""
+    """Return whether new settings, once fitted to the model, equal those of a stored run.
+
+    Args:
+        stored: The settings of the stored run.
+        fresh: The settings that the same request would give a new run.
+        task: The task of both.
+        model: The model in the stored genesis.
+    """
     # The task may need data to describe its model, and does not know yet where it is.
-    taken = {
-        name: value
-        for name, value in vars(stored.training).items()
-        if (stored.sources.get(name), fresh.sources.get(name)) == (_MODEL, TASK)
-    }
+    taken = {}
+    for name, value in vars(stored.training).items():
+        if stored.sources.get(name) == _MODEL and fresh.sources.get(name) == TASK:
+            taken[name] = value
+
     fresh = dataclasses.replace(fresh, training=dataclasses.replace(fresh.training, **taken))
     return _fit_codec(stored, task, model) == _fit_codec(fresh, task, model)
 
@@ -640,11 +734,16 @@ def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, m
 def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
     is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
     params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd, frozen=model.count("frozen"))
+
     # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
     fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
-    is_open = {"codec": settings.params.codec == AUTO, "chunk_size": not settings.chunk_size}
-    sources = {**settings.sources, **{name: _MODEL for name in is_open if is_open[name]}}
+
+    sources = dict(settings.sources)
+    if settings.params.codec == AUTO:
+        sources["codec"] = _MODEL
+    if not settings.chunk_size:
+        sources["chunk_size"] = _MODEL
     return dataclasses.replace(settings, params=params, chunk_size=settings.chunk_size or fitting, sources=sources)
 
 
@@ -654,11 +753,14 @@ def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> l
     if settings.training.optimizer == OWN_OPTIMIZER:
         stated = json.loads(encode_train_settings(settings.training))
         values |= {name: None for name, item in PARAMETERS.items() if item.group == TRAINING and name not in stated}
-    return [
-        {"parameter": name, "value": item.show(values[name]), "source": settings.sources.get(name, DEFAULT)}
-        for name, item in PARAMETERS.items()
-        if not item.explain_refusal(purpose) and values[name] is not None and not item.explain_unread(values)
-    ]
+
+    rows = []
+    for name, item in PARAMETERS.items():
+        if item.explain_refusal(purpose) or values[name] is None or item.explain_unread(values):
+            continue
+        source = settings.sources.get(name, DEFAULT)
+        rows.append({"parameter": name, "value": item.show(values[name]), "source": source})
+    return rows
 
 
 def describe_params(params: ChainParams) -> dict[str, str]:

@@ -6,7 +6,7 @@ from flobc.chain.annotations import SiteNodes
 from flobc.config.process_names import name_by_number
 from flobc.config.run_parameters import ResolvedSettings
 from flobc.learning.data.partitioning import BY_SITE
-from flobc.preparation.data_shards import LazyShards, Shards
+from flobc.preparation.data_shards import Shards, get_groups
 from flobc.preparation.genesis_builder import PreparedChain
 
 
@@ -15,7 +15,7 @@ def name_sites(settings: ResolvedSettings, shards: Shards) -> list[str]:
 
     A run has sites if each trainer has its own validator, or exactly one group.
     """
-    trained = shards.trainers.groups if isinstance(shards.trainers, LazyShards) else []
+    trained = get_groups(shards.trainers)
     names = [",".join(groups) for groups in trained]
     if settings.validator_partition == BY_SITE:
         return names or [name_by_number("trainer", index) for index in range(settings.trainers)]
@@ -24,12 +24,14 @@ def name_sites(settings: ResolvedSettings, shards: Shards) -> list[str]:
 
 def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]:
     """Return the sites of ``name_sites`` with their keys."""
-    validated = shards.validators.groups if isinstance(shards.validators, LazyShards) else []
+    validated = get_groups(shards.validators)
     trainers = [identity.public_key for identity in prepared.trainers]
     validators = [identity.public_key for identity in prepared.validators]
     names = name_sites(prepared.settings, shards)
+
     if prepared.settings.validator_partition == BY_SITE:
         return tuple(map(SiteNodes, names, trainers, validators))
+
     # Groups are dealt by size, so validator i need not have the group of trainer i.
     by_name = {",".join(groups): validators[index] for index, groups in enumerate(validated)}
     return tuple(SiteNodes(name, trainers[index], by_name.get(name)) for index, name in enumerate(names))

@@ -25,19 +25,32 @@ _FILE = "encoding.json"
 
 
 def restore_encoding(root: Path | None, task: Task) -> None:
-    """Let ``task`` use the encoding with which the run in ``root`` began, if there is one. **Raises** DataError."""
-    if root is not None and has_capability(task, ExplainedTask) and (stored := _load(root)):
+    """Let ``task`` use the encoding with which the run in ``root`` began, if there is one.
+
+    Raises:
+        DataError: If the stored encoding is damaged.
+    """
+    if root is None or not has_capability(task, ExplainedTask):
+        return
+
+    stored = _load(root)
+    if stored:
         task.keep_encoding(stored["encoding"])
 
 
 def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, Any] | None:
-    """Return the encoding of the run in ``root`` if it is the model's only frozen tensor. **Raises** DataError.
+    """Return the encoding of the run in ``root`` if it is the model's only frozen tensor.
 
     Such a model can be exported without its task, which would import torch and read the data. A pretrained model needs
     its task in any case, because the genesis lists a tied tensor under only one of its names.
+
+    Raises:
+        DataError: If the stored encoding is damaged.
     """
-    if root is None or (stored := _load(root)) is None or stored["encoding"].get("tune"):
+    stored = None if root is None else _load(root)
+    if stored is None or stored["encoding"].get("tune"):
         return None
+
     encoding: dict[str, Any] = stored["encoding"]
     contents = format_encoding(encoding)
     frozen = [tensor.digest for tensor in list_without_constants(model) if tensor.kind == "frozen"]
@@ -45,9 +58,16 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
 
 
 def record_data(root: Path, task: Task, splits: Splits | None) -> None:
-    """Store the encoding of a new run. Warn if a resumed run has other data than at its start."""
+    """Store the encoding of a new run. Warn if a resumed run has other data than at its start.
+
+    Args:
+        root: The run's directory.
+        task: Only a task that explains its encoding has one to store.
+        splits: The whole data set, or None if the task divides its data itself.
+    """
     if splits is None or not has_capability(task, ExplainedTask):
         return
+
     if _load(root) is None:
         stored = {"encoding": dict(task.get_encoding()), "digests": _compute_digests(splits)}
         write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
@@ -59,7 +79,11 @@ def record_data(root: Path, task: Task, splits: Splits | None) -> None:
 
 
 def has_changed(root: Path, splits: Splits) -> bool:
-    """Return whether the run in ``root`` is known to have begun with other data. **Raises** DataError."""
+    """Return whether the run in ``root`` is known to have begun with other data.
+
+    Raises:
+        DataError: If the stored encoding is damaged.
+    """
     stored = _load(root)
     return stored is not None and stored["digests"] != _compute_digests(splits)
 
