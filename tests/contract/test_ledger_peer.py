@@ -56,6 +56,7 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
 
 def test_holds_only_the_genesis_at_first(ledger: Ledger) -> None:
     assert ledger.peer.get_head() is None
+    assert ledger.peer.get_best() is None
     assert [ledger.peer.get_block(height) for height in (-1, 0, 1, 2**64)] == [None] * 4
 
 

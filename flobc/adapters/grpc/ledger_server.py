@@ -226,6 +226,7 @@ class LedgerServicer:
         """Stream the checkpoint from which to read the chain."""
         await send_checkpoint(context, ledger_pb2.GetCheckpointResponse, self._get_checkpoint)
 
+    @answering
     async def GetBest(
         self, request: ledger_pb2.GetBestRequest, context: grpc.aio.ServicerContext
     ) -> ledger_pb2.GetBestResponse:
