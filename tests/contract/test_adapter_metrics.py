@@ -37,7 +37,7 @@ BACKLOG = 700
 
 
 def fail_for_now() -> int:
-    raise TransientError("nothing came in yet", 0.01)
+    raise TransientError("no record has arrived yet", 0.01)
 
 
 @pytest.fixture
@@ -65,6 +65,7 @@ def test_calls_are_counted_by_method_and_status(metrics: Metrics, address: str) 
         with pytest.raises(grpc.RpcError):
             list(stub.GetBlock(ledger_pb2.GetBlockRequest(height=0)))
     assert is_serving(address), "a health check is no call of the service"
+
     actual = scrape(metrics)
     ended = {labels: value for (name, labels), value in actual.items() if name == "flobc_grpc_requests_total"}
     assert ended == {
@@ -77,7 +78,7 @@ def test_calls_are_counted_by_method_and_status(metrics: Metrics, address: str) 
     assert add_up(actual, "flobc_grpc_requests_open") == 0
 
 
-def test_whoever_follows_is_counted_as_long_as_it_does(metrics: Metrics, address: str) -> None:
+def test_a_follower_is_counted_while_it_is_connected(metrics: Metrics, address: str) -> None:
     with grpc.insecure_channel(address) as channel:
         call = LedgerStub(channel).Follow(ledger_pb2.FollowRequest(from_height=1))
         next(iter(call))
@@ -88,7 +89,7 @@ def test_whoever_follows_is_counted_as_long_as_it_does(metrics: Metrics, address
 
 
 @pytest.mark.integration
-def test_redis_commands_are_timed_and_its_own_words_kept(redis_address: str, metrics: Metrics) -> None:
+def test_redis_commands_are_timed_and_its_info_is_exported(redis_address: str, metrics: Metrics) -> None:
     client = RedisClient(RedisSettings.from_url(redis_address, f"test-{uuid.uuid4().hex}"), metrics)
     client.call("GET", client.key("head"))
     monitor = RedisMonitor(metrics)
@@ -104,14 +105,14 @@ def test_redis_commands_are_timed_and_its_own_words_kept(redis_address: str, met
     assert actual["flobc_redis_errors_total", ()] == actual["flobc_redis_evicted_keys_total", ()] == 0
 
 
-def test_a_redis_that_is_away_is_an_error(metrics: Metrics) -> None:
+def test_an_unreachable_redis_counts_as_an_error(metrics: Metrics) -> None:
     client = RedisClient(RedisSettings("chain", port=find_free_port("127.0.0.1")), metrics)
     with pytest.raises(TransientError):
         client.get_info()
     assert scrape(metrics)["flobc_redis_errors_total", ()] == 1
 
 
-def test_dropped_keys_are_counted_from_the_first_look_on(metrics: Metrics) -> None:
+def test_evicted_keys_are_counted_from_the_first_reading(metrics: Metrics) -> None:
     """What was dropped before this ledger began is no news, and a Redis that was restarted counts from 0."""
     monitor = RedisMonitor(metrics)
     for count in (100, 103, 2, 4):
@@ -136,24 +137,28 @@ def test_a_topics_records_bytes_and_lag_are_counted(kafka_address: str, metrics:
     settings, name = KafkaSettings(kafka_address), f"topic-{uuid.uuid4().hex}"
     keep_trying(lambda: ensure_topic(settings, name, 2, retention_s=None))
     topic = keep_trying(lambda: KafkaTopic(settings, name, meter=metrics, label="log"))
+
     try:
         for number in range(5):
             topic.append(b"key", b"value %d" % number).result(30)
         with pytest.raises(LocalProtocolError):
             topic.append(b"key", b"")
         assert len(read_entries(topic, 5)) == 5
+
         actual = scrape(metrics)
         assert actual["flobc_kafka_lag_records", (("topic", "log"),)] == 0
         assert actual["flobc_kafka_received_records_total", (("topic", "log"),)] == 5
         assert actual["flobc_kafka_received_bytes_total", (("topic", "log"),)] == 35
         assert actual["flobc_kafka_sent_bytes_total", (("topic", "log"),)] == 50
         assert actual["flobc_kafka_publish_seconds_count", (("topic", "log"),)] == 5
+
         append_all(topic, [(b"key", b"more")] * BACKLOG)
         topic.seek({0: 0, 1: 0})
         seen = keep_trying(lambda: len(topic.read(1.0)) or fail_for_now())
         actual = scrape(metrics)
         assert actual["flobc_kafka_lag_records", (("topic", "log"),)] == 5 + BACKLOG - seen > 0
         assert actual["flobc_kafka_lag_seconds", (("topic", "log"),)] > 0
+
         read_entries(topic, 5 + BACKLOG - seen)
         assert scrape(metrics)["flobc_kafka_lag_seconds", (("topic", "log"),)] == 0
     finally:

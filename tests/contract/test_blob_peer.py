@@ -92,7 +92,7 @@ def test_a_header_that_is_not_the_trainers_is_never_accepted(validator: Validato
             validator.peer.get_payload(update)
 
 
-def test_a_store_that_is_away_is_said_to_be_and_may_come_back(validator: Validator) -> None:
+def test_an_outage_of_a_store_is_a_transient_error(validator: Validator) -> None:
     payload = build_payload()
     update = validator.hold(payload)
     validator.payloads.error = TransientError("the store is away", 0.1)

@@ -34,6 +34,7 @@ def build_chain(count: int, model: str = "model") -> list[Block]:
             metric=None,
         )
         blocks.append(Block(header, (), EMPTY_BODY))
+
     return blocks
 
 
@@ -77,7 +78,7 @@ def test_invalid_height_on_the_right_parent(store: BlockStore) -> None:
     assert store.height == 1
 
 
-def test_a_store_opened_again_goes_on_at_its_head(ledger_adapter: LedgerAdapter, store: BlockStore) -> None:
+def test_a_reopened_store_continues_at_its_head(ledger_adapter: LedgerAdapter, store: BlockStore) -> None:
     blocks = build_chain(3)
     store.append(blocks[0])
     store.append(blocks[1])

@@ -36,7 +36,7 @@ RECORDS = st.lists(st.binary(min_size=1, max_size=40), min_size=1, max_size=5)
 
 @contextmanager
 def limited_file_size(size_bytes: int) -> Iterator[None]:
-    """A disk that takes so much of a file and no more: the system then writes a part and fails."""
+    """Simulate a disk that is full when a file has this size: the system then writes a part and fails."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     handler = signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, hard))
@@ -51,11 +51,12 @@ def limited_file_size(size_bytes: int) -> Iterator[None]:
 def test_a_torn_tail_is_cut_off_and_written_over(
     tmp_path_factory: pytest.TempPathFactory, records: list[bytes], lost: bytes, data: st.DataObject
 ) -> None:
-    """A process killed within a write leaves a part of one record, which nobody has acted upon."""
+    """A process that is killed within a write leaves a part of one record, on which no node has acted yet."""
     path = tmp_path_factory.mktemp("log") / "log"
     whole = b"".join(map(frame_record, records))
     frame = frame_record(lost)
     path.write_bytes(whole + frame[: data.draw(st.integers(0, len(frame) - 1))])
+
     log = FileLog(path)
     assert list(log.read()) == records
     log.append(b"next")
@@ -86,8 +87,8 @@ def test_a_full_disk_leaves_the_old_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_half_written_files_are_not_there(tmp_path: Path) -> None:
-    """A kill between the first byte and the rename leaves a part beside; every store passes it over."""
+def test_half_written_files_are_ignored(tmp_path: Path) -> None:
+    """A kill between the first byte and the rename leaves a temporary file, which every store ignores."""
     payloads, models = FilePayloads(tmp_path), FileModels(tmp_path)
     blocks, seals = FileBlocks(tmp_path, GENESIS_HEAD), FileSeals(tmp_path, lambda: None)
     payload, seal, block = build_payload(), build_seal(0, 1), build_chain(1)[0]
@@ -95,13 +96,16 @@ def test_half_written_files_are_not_there(tmp_path: Path) -> None:
     models.put(digest("model"), np.arange(5, dtype=np.float32))
     blocks.append(block)
     seals.save(seal)
+
     for path in list(tmp_path.iterdir()):
         path.rename(tmp_path / f".{path.name}.{os.getpid()}.1.part")
+
     assert payloads.get(update) is None
     assert payloads.list_headers() == []
     assert models.get(digest("model")) is None
     assert FileBlocks(tmp_path, GENESIS_HEAD).height == 0
     assert seals.load(seal.validator) is None
+
     models.keep_only(frozenset())
     remove_unfinished(tmp_path)
     assert list(tmp_path.iterdir()) == []
@@ -139,7 +143,7 @@ def test_one_writer_at_a_time(tmp_path: Path) -> None:
 
 
 def test_a_block_store_that_another_writer_moved_on_loses_nothing(tmp_path: Path) -> None:
-    """Replicas of one chain append the same blocks; whoever is behind writes what is there already."""
+    """Replicas of one chain append the same blocks, so the one that is behind writes blocks that exist already."""
     blocks = build_chain(3)
     first, second = FileBlocks(tmp_path, GENESIS_HEAD), FileBlocks(tmp_path, GENESIS_HEAD)
     for block in blocks:

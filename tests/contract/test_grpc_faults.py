@@ -1,4 +1,4 @@
-"""What gRPC clients make of servers that die, hang, lie or fall behind."""
+"""How gRPC clients handle servers that die, hang, lie or fall behind."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.support.served_chain import SIZE, Flaky, ServedChain, build_model, dr
 from tests.support.waiting import NEVER_S, PATIENCE_S, finish, start, wait_until
 
 PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=PATIENCE_S)
-HASTE = Timeouts(call_s=0.3, stream_s=0.3, retry_s=0.3)
+SHORT_TIMEOUTS = Timeouts(call_s=0.3, stream_s=0.3, retry_s=0.3)
 
 
 @contextmanager
@@ -60,7 +60,7 @@ def proxy_for(target: str, hold_after: int) -> Iterator[Proxy]:
 
 
 def get_free_address() -> str:
-    """An address where nobody listens: somebody did just now."""
+    """Return an address at which a server has just stopped listening."""
     with serve(ServedChain()) as (_, address):
         return address
 
@@ -69,14 +69,14 @@ def get_free_address() -> str:
 def piece_taken(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     """Set when a client has a first piece or chunk: gRPC may drop what arrived but was not read at the cut."""
     taken = threading.Event()
-    for download in (ModelDownload, PayloadDownload):
-        take = download._take
+    for download, method in ((ModelDownload, "_add_piece"), (PayloadDownload, "_add_chunk")):
+        take = getattr(download, method)
 
         def watched(self: Any, piece: bytes, take: Callable[..., None] = take) -> None:
             take(self, piece)
             taken.set()
 
-        monkeypatch.setattr(download, "_take", watched)
+        monkeypatch.setattr(download, method, watched)
     return taken
 
 
@@ -88,27 +88,27 @@ def stores() -> ServedChain:
     return stores
 
 
-def test_a_model_goes_on_at_its_next_piece_when_the_server_is_killed_and_back(
-    stores: ServedChain, piece_taken: threading.Event
-) -> None:
-    """Held in the middle of the stream, killed there, and started anew from the same stores."""
+def test_a_model_download_resumes_after_the_server_restarts(stores: ServedChain, piece_taken: threading.Event) -> None:
+    """The server is killed in the middle of the stream, and restarted with the same stores."""
     name = stores.genesis.initial_model
     with serve(stores) as (server, target), proxy_for(target, hold_after=SIZE * 2) as proxy:
         client = LedgerClient([proxy.address], timeouts=PATIENCE)
         actual = start(client.get_model, name)
         assert proxy.held.wait(PATIENCE_S)
         assert piece_taken.wait(PATIENCE_S)
+
         server.stop(0)
         before = proxy.received
         proxy.cut()
         with serve(stores, target):
             np.testing.assert_array_equal(actual.result(PATIENCE_S), build_model(0))
             client.close()
+
     assert SIZE * 2 <= before < 4 * SIZE
     assert proxy.received - before < 4 * SIZE, "the whole model was sent again"
 
 
-def test_a_model_goes_on_at_another_server(stores: ServedChain, piece_taken: threading.Event) -> None:
+def test_a_model_download_resumes_at_another_server(stores: ServedChain, piece_taken: threading.Event) -> None:
     name = stores.genesis.initial_model
     with (
         serve_blobs(stores) as (_, one),
@@ -145,7 +145,7 @@ def test_pieces_of_a_liar_do_not_spoil_an_honest_servers_model(
         client.close()
 
 
-def test_a_payload_goes_on_at_its_next_chunk_when_a_connection_breaks(piece_taken: threading.Event) -> None:
+def test_a_payload_download_resumes_when_a_connection_breaks(piece_taken: threading.Event) -> None:
     payload = build_payload(chunks=tuple(np.random.default_rng(1).bytes(100_000) for _ in range(20)))
     update = compute_update_id(payload.header)
     stores = ServedChain()
@@ -162,7 +162,7 @@ def test_a_payload_goes_on_at_its_next_chunk_when_a_connection_breaks(piece_take
         assert proxy.received - before < 2_000_000, "the whole payload was sent again"
 
 
-def test_following_goes_on_across_a_restart() -> None:
+def test_following_continues_across_a_restart() -> None:
     stores = ServedChain()
     expected = stores.grow(2)
     client = None
@@ -172,19 +172,21 @@ def test_following_goes_on_across_a_restart() -> None:
             client = LedgerClient([address], timeouts=PATIENCE)
             followed = client.follow(1)
             seen += [next(followed).height, next(followed).height]
+
         expected += stores.grow(2)
         with serve(stores, address) as (server, _):
             seen += [next(followed).height, next(followed).height]
             expected += stores.grow(1)
             server.notify(5)
             assert next(followed) == drop_body(expected[4])
+
         assert seen == [1, 2, 3, 4]
     finally:
         if client is not None:
             client.close()
 
 
-def test_news_reaches_followers_without_another_look_at_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_notification_reaches_followers_without_a_poll(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flobc.adapters.grpc.streaming.POLL_S", NEVER_S)
     stores = ServedChain()
     with serve(stores) as (server, address):
@@ -197,10 +199,10 @@ def test_news_reaches_followers_without_another_look_at_the_store(monkeypatch: p
         client.close()
 
 
-def test_the_next_address_is_asked_when_one_is_away(stores: ServedChain) -> None:
-    away = get_free_address()
+def test_the_next_address_is_asked_when_one_is_unreachable(stores: ServedChain) -> None:
+    unreachable = get_free_address()
     with serve(stores) as (_, address):
-        client = LedgerClient([away, address], timeouts=PATIENCE)
+        client = LedgerClient([unreachable, address], timeouts=PATIENCE)
         head = stores.blocks.get(2)
         assert head is not None
         assert client.get_head() == drop_body(head)
@@ -255,9 +257,9 @@ def test_a_block_in_the_wrong_place_is_never_accepted() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
-def test_who_is_away_for_long_is_named(count: int) -> None:
+def test_the_error_names_every_unreachable_server(count: int) -> None:
     addresses = [get_free_address() for _ in range(count)]
-    client = LedgerClient(addresses, timeouts=HASTE)
+    client = LedgerClient(addresses, timeouts=SHORT_TIMEOUTS)
     for ask in (client.get_head, lambda: next(client.follow(1))):
         with pytest.raises(TransientError) as caught:
             ask()
@@ -304,7 +306,7 @@ def test_a_server_that_hangs_is_given_up_at_the_deadline() -> None:
     stores = ServedChain()
     hanging = Flaky(stores.blocks)
     server = LedgerServer(stores.genesis, hanging, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=SHORT_TIMEOUTS)
     hanging.gate.clear()
     try:
         for ask in (client.get_head, lambda: client.get_block(1)):
@@ -318,17 +320,19 @@ def test_a_server_that_hangs_is_given_up_at_the_deadline() -> None:
 
 @pytest.mark.slow
 def test_following_outlasts_the_length_of_one_stream() -> None:
-    """A stream ends at its deadline and the next one goes on; nothing of that is an error."""
+    """A stream ends at its deadline and the next one continues, without an error."""
     stores = ServedChain()
     with serve(stores) as (server, address):
-        client = LedgerClient([address], timeouts=replace(PATIENCE, stream_s=HASTE.stream_s, retry_s=HASTE.retry_s))
-        timer = threading.Timer(4 * HASTE.stream_s, lambda: (stores.grow(), server.notify(1)))
+        client = LedgerClient(
+            [address], timeouts=replace(PATIENCE, stream_s=SHORT_TIMEOUTS.stream_s, retry_s=SHORT_TIMEOUTS.retry_s)
+        )
+        timer = threading.Timer(4 * SHORT_TIMEOUTS.stream_s, lambda: (stores.grow(), server.notify(1)))
         timer.start()
         assert next(client.follow(1)).height == 1
         client.close()
 
 
-def test_followers_of_a_store_that_is_away_go_elsewhere() -> None:
+def test_followers_of_an_unreachable_store_fail_over() -> None:
     stores = ServedChain()
     stores.grow()
     flaky = Flaky(stores.blocks)
@@ -388,6 +392,7 @@ def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
     server = LedgerServer(stores.genesis, stores.blocks, states, models)
     address = server.start("127.0.0.1:0")
     client = LedgerClient([address], timeouts=PATIENCE)
+
     with ThreadPoolExecutor(3) as executor:
         try:
             # gRPC closes a connection when its last call has written, which can lose what the client has not read yet
@@ -395,6 +400,7 @@ def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
             executor.submit(client.get_state, stores.chain.state.head.header.state)
             actual = executor.submit(client.get_model, stores.genesis.initial_model)
             wait_until(lambda: states.called.is_set() and models.called.is_set())
+
             stopped = executor.submit(server.stop, PATIENCE_S)
             wait_until(lambda: not is_serving(address))
             models.gate.set()
@@ -403,6 +409,7 @@ def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
             models.gate.set()
             states.gate.set()
             client.close()
+
         stopped.result(PATIENCE_S)
 
 

@@ -25,7 +25,7 @@ Renew = Callable[[Path], None]
 
 @pytest.fixture(scope="module")
 def generations(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    """Folders with a certificate of one authority each: who has the one does not trust the other."""
+    """Folders with a certificate of one authority each. The two authorities do not trust each other."""
     folder = tmp_path_factory.mktemp("generations")
     cas = [build_authority(folder / name) for name in ("old", "new")]
     for ca in cas:
@@ -35,7 +35,7 @@ def generations(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
 
 @pytest.fixture(params=["in place", "behind a link"])
 def mounted(request: pytest.FixtureRequest, tmp_path: Path, generations: list[Path]) -> tuple[TlsSettings, Renew]:
-    """Files as a service is told them, and what replaces them."""
+    """The files that a service's settings name, and a function that replaces them."""
     place = tmp_path / "mounted"
 
     def copy(source: Path) -> None:
@@ -69,18 +69,21 @@ def get_shown(address: str) -> str:
 def test_renewed_files_are_used_without_a_restart(
     server: LedgerServer, mounted: tuple[TlsSettings, Renew], generations: list[Path]
 ) -> None:
-    """The server shows them to the next who connects, and a client that was there before connects again by them."""
+    """The server shows them to new connections, and a running client uses them when it reconnects."""
     tls, renew = mounted
     address = server.start("127.0.0.1:0")
     running = LedgerClient([address], tls, PATIENCE)
     assert running.get_head() is not None
     assert get_shown(address).strip() == (generations[0] / "node.pem").read_text().strip()
+
     renew(generations[1])
     assert get_shown(address).strip() == (generations[1] / "node.pem").read_text().strip()
     assert LedgerClient([address], tls, PATIENCE).get_head() is not None
+
     server.stop(0)
     server.start(address)
     assert running.get_head() is not None
+
     old = TlsSettings(*(generations[0] / name for name in NAMES))
     with pytest.raises(TransientError):
         LedgerClient([address], old, Timeouts(retry_s=0)).get_head()

@@ -1,4 +1,4 @@
-"""What anybody with a gRPC client sees of our servers: statuses, limits, health, reflection, TLS."""
+"""What any gRPC client sees of our servers: statuses, limits, health, reflection, TLS."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from flobc.adapters.grpc import BlobServer, Timeouts, TlsSettings
-from flobc.adapters.grpc import streaming as answering
+from flobc.adapters.grpc import BlobServer, Timeouts, TlsSettings, streaming
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.grpc.ledger_server import LedgerServer
@@ -185,8 +184,8 @@ def test_the_callers_deadline_holds(stores: ServedChain) -> None:
 
 
 def test_a_client_that_takes_nothing_holds_no_model(stores: ServedChain, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The server gives up the model, then the call; whoever reads on later learns why."""
-    monkeypatch.setattr(answering, "SLOW_READER_S", 0.2)
+    """The server frees the model and ends the call. If the client reads again later, it learns why."""
+    monkeypatch.setattr(streaming, "SLOW_READER_S", 0.2)
     read: list[weakref.ref[Any]] = []
 
     class FreshModels(MemoryModels):
@@ -257,7 +256,7 @@ def test_a_proof_of_something_else_is_never_accepted(stores: ServedChain) -> Non
     server.stop(0)
 
 
-def test_health_says_what_it_was_told(stores: ServedChain) -> None:
+def test_health_checks_report_the_serving_status(stores: ServedChain) -> None:
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     serving, not_serving = health_pb2.HealthCheckResponse.SERVING, health_pb2.HealthCheckResponse.NOT_SERVING
     server.set_serving(False)
@@ -272,11 +271,11 @@ def test_health_says_what_it_was_told(stores: ServedChain) -> None:
         assert alive == serving, "what is not ready is alive"
         server.set_serving(True)
         assert check() == {serving}
-        heard = stub.Watch(health_pb2.HealthCheckRequest(service=""))
-        assert next(heard).status == serving
+        watch = stub.Watch(health_pb2.HealthCheckRequest(service=""))
+        assert next(watch).status == serving
         stopped = start(server.stop, PATIENCE_S)  # waits for the call, so that its last answer gets out
-        assert next(heard).status == not_serving
-        heard.cancel()
+        assert next(watch).status == not_serving
+        watch.cancel()
         stopped.result(PATIENCE_S)
 
 
@@ -300,7 +299,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_mutual_tls(stores: ServedChain, authority: Path, tmp_path: Path) -> None:
-    """Only who shows a certificate of the same authority gets an answer, and only a server with one is believed."""
+    """Client and server each need a certificate of the same authority."""
     stranger = build_tls(build_authority(tmp_path / "other"), "stranger")
     mine = build_tls(authority, "client")
     server = LedgerServer(
@@ -324,7 +323,7 @@ def test_mutual_tls(stores: ServedChain, authority: Path, tmp_path: Path) -> Non
     server.stop(0)
 
 
-def test_a_tls_file_that_is_not_there_is_named(stores: ServedChain, tmp_path: Path) -> None:
+def test_a_missing_tls_file_is_named(stores: ServedChain, tmp_path: Path) -> None:
     tls = TlsSettings(tmp_path / "ca.pem", tmp_path / "one.pem", tmp_path / "one.key")
     with pytest.raises(UsageError, match=r"ca\.pem"):
         BlobServer(stores.genesis, stores.payloads, stores.models, tls=tls).start("127.0.0.1:0")

@@ -55,7 +55,7 @@ def test_a_call_is_a_span_below_the_work_that_it_is_for(stores: ServedChain, kep
     assert spans["Ledger/GetState"].attributes == {"error": "AbortError"}
 
 
-def test_a_call_that_belongs_nowhere_is_no_span(kept: KeptSpans, address: str) -> None:
+def test_a_call_without_a_trace_gets_no_span(kept: KeptSpans, address: str) -> None:
     client = LedgerClient((address,))
     assert client.get_head() is not None
     client.close()
@@ -63,7 +63,7 @@ def test_a_call_that_belongs_nowhere_is_no_span(kept: KeptSpans, address: str) -
 
 
 @pytest.mark.parametrize("value", BAD, ids=range(len(BAD)))
-def test_metadata_that_names_no_place_is_ignored(kept: KeptSpans, address: str, value: str) -> None:
+def test_an_invalid_traceparent_in_the_metadata_is_ignored(kept: KeptSpans, address: str, value: str) -> None:
     with grpc.insecure_channel(address) as channel:
         request = ledger_pb2.GetHeadRequest()
         assert LedgerStub(channel).GetHead(request, metadata=(("traceparent", value),), timeout=PATIENCE_S).block

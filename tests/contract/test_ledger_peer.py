@@ -96,7 +96,7 @@ def test_follows_from_a_height_that_is_not_there_yet(ledger: Ledger) -> None:
         assert first.result(PATIENCE_S) == drop_body(blocks[1])
 
 
-def test_closing_ends_whoever_follows(ledger: Ledger) -> None:
+def test_closing_ends_a_running_follow(ledger: Ledger) -> None:
     ledger.stores.grow()
     seen, began = [], threading.Event()
 
@@ -174,7 +174,7 @@ def test_a_wrong_model_is_never_accepted(ledger: Ledger) -> None:
 
 
 @pytest.mark.slow
-def test_a_store_that_is_away_is_said_to_be_and_may_come_back(ledger: Ledger) -> None:
+def test_an_outage_of_a_store_is_a_transient_error(ledger: Ledger) -> None:
     blocks = ledger.stores.grow()
     for flaky in (ledger.blocks, ledger.states, ledger.models):
         flaky.error = TransientError("the store is away", 0.1)
@@ -193,7 +193,7 @@ def test_a_store_that_is_away_is_said_to_be_and_may_come_back(ledger: Ledger) ->
     assert ledger.peer.get_head() == drop_body(blocks[0])
 
 
-def test_a_damaged_block_is_said_to_be(ledger: Ledger) -> None:
+def test_a_damaged_block_is_a_data_error(ledger: Ledger) -> None:
     ledger.stores.grow()
     ledger.blocks.error = DataError("the file is damaged")
     with pytest.raises(DataError):

@@ -58,7 +58,7 @@ def update(chain: SteppedChain, addresses: list[str], folder: Path) -> list[tupl
 
 
 @pytest.mark.parametrize(
-    ("codec", "away", "steps"),
+    ("codec", "missed", "steps"),
     slow_except(
         [
             ("sparse", 1, 1),
@@ -76,8 +76,8 @@ def update(chain: SteppedChain, addresses: list[str], folder: Path) -> list[tupl
         ("sign", 3, 3),
     ),
 )
-def test_a_trainer_that_was_away_catches_up_by_the_cheaper_way(
-    serve: Serve, tmp_path: Path, codec: str, away: int, steps: int
+def test_a_trainer_that_was_offline_catches_up_by_the_cheaper_way(
+    serve: Serve, tmp_path: Path, codec: str, missed: int, steps: int
 ) -> None:
     """AGG-53. The ledger itself has only its snapshots and steps."""
     chain = SteppedChain(codec)
@@ -86,12 +86,12 @@ def test_a_trainer_that_was_away_catches_up_by_the_cheaper_way(
     assert history.has_first()
     address = serve(chain, history, stores.steps)
     assert update(chain, [address], tmp_path) == [("model", 4 * SIZE)]
-    for _ in range(away):
+    for _ in range(missed):
         history.add(header := chain.grow())
         history.take_snapshot_if_due(header)
     fetched = update(chain, [address], tmp_path)
     assert fetched == ([("step", chain.coding.size_bytes)] * steps or [("model", 4 * SIZE)])
-    assert sum(size for _, size in fetched) == min(4 * SIZE, away * chain.coding.size_bytes)
+    assert sum(size for _, size in fetched) == min(4 * SIZE, missed * chain.coding.size_bytes)
     assert chain.sent.count("model") == 1
 
 

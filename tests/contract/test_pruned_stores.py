@@ -33,13 +33,15 @@ def build_checkpoint() -> Checkpoint:
 
 
 def test_only_the_oldest_block_is_dropped(ledger_stores: Callable[[], LedgerStores], stores: LedgerStores) -> None:
-    """Several ledgers delete at the same time: who comes second changes nothing."""
+    """Several ledgers delete at the same time, and the second deletion changes nothing."""
     blocks = build_chain(4)
     assert stores.blocks.first == 1
     for block in blocks[:3]:
         stores.blocks.append(block)
+
     stores.blocks.drop(2)
     assert (stores.blocks.first, stores.blocks.get(2)) == (1, blocks[1])
+
     for height in (1, 1, 2):
         stores.blocks.drop(height)
     assert stores.blocks.append(blocks[3])

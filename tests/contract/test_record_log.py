@@ -54,7 +54,7 @@ def test_reads_to_the_end_that_was_there_when_reading_began(log: RecordLog) -> N
     assert list(log.read(1)) == [b"answer to first"]
 
 
-def test_same_record_twice_stands_twice(log: RecordLog) -> None:
+def test_the_same_record_can_be_appended_twice(log: RecordLog) -> None:
     assert [log.append(b"same"), log.append(b"same")] == [0, 1]
 
 

@@ -1,4 +1,4 @@
-"""A Redis server that is killed, wiped, away, stopped or set up wrongly, and the one that is started here."""
+"""A Redis server that is killed, wiped, down, stopped or set up wrongly, and the one that is started here."""
 
 from __future__ import annotations
 
@@ -64,10 +64,12 @@ def test_a_killed_server_comes_back_with_its_head(tmp_path: Path, server: LocalS
         RedisBlocks(client, GENESIS_HEAD).append(block)
     RedisModels(client, CHUNK_SIZE).put(name_model(model), model)
     wait_until(lambda: is_written(client))
+
     server.kill()
     assert server.pid is None
     again = start_redis(tmp_path / "redis", get_port(server))
     assert again.address == server.address
+
     store = RedisBlocks(client, GENESIS_HEAD)
     assert store.height == 2
     assert [store.get(height) for height in (1, 2)] == blocks[:2]
@@ -90,7 +92,7 @@ def test_a_wiped_server_is_an_empty_store(client: RedisClient) -> None:
     assert store.get(2) == blocks[1]
 
 
-def test_a_server_that_is_away_is_a_matter_of_time(tmp_path: Path, server: LocalServer, client: RedisClient) -> None:
+def test_an_unreachable_server_is_a_transient_error(tmp_path: Path, server: LocalServer, client: RedisClient) -> None:
     blocks, store = build_chain(2), RedisBlocks(client, GENESIS_HEAD)
     assert store.append(blocks[0])
     wait_until(lambda: is_written(client))
@@ -117,12 +119,13 @@ def test_a_server_that_hangs_is_given_up_in_time(server: LocalServer, client: Re
     assert store.append(build_chain(1)[0])
 
 
-def test_a_full_server_is_a_matter_of_time(server: LocalServer, client: RedisClient) -> None:
+def test_a_full_server_is_a_transient_error(server: LocalServer, client: RedisClient) -> None:
     """Without eviction a write fails whole, and what was there stays."""
     store, models = RedisBlocks(client, GENESIS_HEAD), RedisModels(client, CHUNK_SIZE)
     assert store.append(build_chain(1)[0])
     old, model = build_model(0), build_model(1)
     models.put(name_model(old), old)
+
     client.call("CONFIG", "SET", "maxmemory", "1")
     writes = (
         lambda: models.put(name_model(model), model),
@@ -132,18 +135,21 @@ def test_a_full_server_is_a_matter_of_time(server: LocalServer, client: RedisCli
     for write in writes:
         with pytest.raises(StoreFullError, match="room"):
             write()
+
     assert models.get(name_model(model)) is None
     assert store.get(1) is not None
     assert models.get(name_model(old)) is not None
+
     models.keep_only(frozenset())  # makes room, so it must work where there is none
     assert models.get(name_model(old)) is None
+
     client.call("CONFIG", "SET", "maxmemory", "0")
     models.put(name_model(model), model)
     assert models.get(name_model(model)) is not None
 
 
 @pytest.mark.parametrize(("setting", "wrong"), [("appendonly", "no"), ("maxmemory-policy", "allkeys-lru")])
-def test_a_server_with_wrong_settings_is_refused_with_the_cure(
+def test_a_server_with_wrong_settings_is_refused_with_the_fix(
     server: LocalServer, client: RedisClient, setting: str, wrong: str
 ) -> None:
     check_server(client)
@@ -231,7 +237,7 @@ def test_one_server_per_directory(tmp_path: Path, server: LocalServer) -> None:
         start_redis(tmp_path / "redis")
 
 
-def test_a_taken_port_is_told_before_a_server_is_started(
+def test_a_port_in_use_is_reported_before_a_server_is_started(
     tmp_path: Path, server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another server that answers there is not taken for ours."""

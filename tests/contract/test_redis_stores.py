@@ -69,7 +69,7 @@ def list_kinds(client: RedisClient, kind: str) -> list[str]:
     return [key for key in list_keys(client) if key.startswith(client.key(kind))]
 
 
-def test_a_large_body_lies_in_pages(redis_client: RedisClient) -> None:
+def test_a_large_body_is_stored_in_pages(redis_client: RedisClient) -> None:
     block, store = build_block("large"), RedisBlocks(redis_client, GENESIS_HEAD)
     assert store.append(block)
     assert len(list_kinds(redis_client, "body:piece")) == PAGES
@@ -102,7 +102,7 @@ def test_of_two_writers_at_one_height_one_wins(
 def test_replicas_that_race_with_equal_blocks_keep_the_body(
     redis_client: RedisClient, open_client: Callable[[], RedisClient]
 ) -> None:
-    """Honest replicas write the same bytes: whoever loses must not take the winner's pages away."""
+    """Honest replicas write the same bytes, so the loser must not delete the winner's pages."""
     blocks = build_chain(20)
     barrier = Barrier(2)
 
@@ -177,7 +177,7 @@ def test_a_writer_killed_in_the_middle_leaves_nothing_that_counts(
         (("HSET", "model:held", "{}", "-1"), "size"),
     ],
 )
-def test_a_damaged_model_is_found_out_and_mended(
+def test_a_damaged_model_is_detected_and_repaired(
     redis_client: RedisClient, damage: tuple[str, ...], found: str
 ) -> None:
     model, store = build_model(1, 3 * CHUNK_SIZE), RedisModels(redis_client, CHUNK_SIZE)
@@ -193,7 +193,7 @@ def test_a_damaged_model_is_found_out_and_mended(
 
 @pytest.mark.parametrize("kind", ["block:1", "body:piece"])
 @pytest.mark.parametrize("verb", ["DEL", "SETRANGE"])
-def test_a_damaged_block_is_found_out(redis_client: RedisClient, kind: str, verb: str) -> None:
+def test_a_damaged_block_is_detected(redis_client: RedisClient, kind: str, verb: str) -> None:
     """Also where the changed bytes still make a block, only another one."""
     store = RedisBlocks(redis_client, GENESIS_HEAD)
     store.append(build_block("damaged", 1))
@@ -203,7 +203,7 @@ def test_a_damaged_block_is_found_out(redis_client: RedisClient, kind: str, verb
         store.get(1)
 
 
-def test_a_damaged_head_is_found_out(redis_client: RedisClient) -> None:
+def test_a_damaged_head_is_detected(redis_client: RedisClient) -> None:
     store = RedisBlocks(redis_client, GENESIS_HEAD)
     redis_client.call("SET", redis_client.key("head"), "nonsense")
     with pytest.raises(DataError, match="head"):
@@ -211,7 +211,7 @@ def test_a_damaged_head_is_found_out(redis_client: RedisClient) -> None:
     assert not store.append(build_chain(1)[0])
 
 
-def test_a_damaged_state_is_found_out(redis_client: RedisClient) -> None:
+def test_a_damaged_state_is_detected(redis_client: RedisClient) -> None:
     store, name = RedisStates(redis_client), compute_state_digest(b"state")
     store.put(name, b"state")
     redis_client.call("APPEND", redis_client.key("state", name.hex()), "x")
@@ -263,7 +263,7 @@ def test_a_value_that_is_deleted_while_it_is_written_is_written_again(
     assert not values.has("always")
 
 
-def test_a_damaged_checkpoint_is_found_out(redis_client: RedisClient) -> None:
+def test_a_damaged_checkpoint_is_detected(redis_client: RedisClient) -> None:
     """The damage is in the offset, so the checkpoint still decodes, and no signature would show it."""
     state, store, key = Chain().state, RedisCheckpoints(redis_client), redis_client.key("checkpoints")
     checkpoint = Checkpoint(build_block("small", 1), state.head.header, (), state.core, offset=6)

@@ -1,4 +1,4 @@
-"""Where spans go: to a collector, to a file, nowhere; and what is said when they cannot."""
+"""Spans go to a collector, to a file, or nowhere. A failure to export them is reported."""
 
 from __future__ import annotations
 
@@ -36,14 +36,17 @@ def test_a_collector_receives_every_span(monkeypatch: pytest.MonkeyPatch) -> Non
         monkeypatch.setenv(ENDPOINT, f"http://{address}")
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "team=north")
         monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "deployment=lab")
+
         tracer = open_tracer("flobc-trainer", "here:1")
         parent = tracer.start("train", k=0)
         child = tracer.start("publish", parent.trace, [TRACE, ""], update="3f")
         child.end(error="not taken")
         parent.end(update="3f")
         tracer.close()
+
         (publish, train) = collector.list_spans()
         assert collector.metadata[0]["team"] == "north"
+
     resource, span = publish
     assert (resource["service.name"], resource["service.instance.id"], resource["deployment"]) == (
         "flobc-trainer",
@@ -63,7 +66,7 @@ def test_a_collector_receives_every_span(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.slow
-def test_a_collector_that_is_away_keeps_no_service_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_collector_does_not_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ENDPOINT, f"http://127.0.0.1:{find_free_port()}")
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", str(NEVER_S))
     tracer = open_tracer("flobc-ledger", "here:1")
@@ -72,7 +75,7 @@ def test_a_collector_that_is_away_keeps_no_service_from_ending(monkeypatch: pyte
     finish(tracer.close)
 
 
-def test_without_a_collector_places_are_made_all_the_same() -> None:
+def test_spans_have_ids_without_a_collector() -> None:
     tracer = open_tracer("flobc-ledger", "here:1")
     span = tracer.start("record")
     assert read_traceparent(span.trace.encode()) == span.trace != ""
@@ -91,13 +94,13 @@ def test_a_service_that_records_nothing_passes_on_the_sampling_decision(flags: s
     assert tracer.start("new").trace.endswith("-01")
 
 
-def test_who_keeps_a_trace_is_decided_where_it_begins(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_root_span_decides_whether_a_trace_is_sampled(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("OTEL_TRACES_SAMPLER", "parentbased_traceidratio")
     monkeypatch.setenv("OTEL_TRACES_SAMPLER_ARG", "0")
     tracer = open_tracer("flobc-trainer", "here:1", tmp_path / "spans.jsonl")
     left = tracer.start("left out")
     assert get_trace_id(left.trace), "its id goes into logs"
-    assert int(left.trace[-2:], 16) & 1 == 0, "and everybody is told that nobody keeps it"
+    assert int(left.trace[-2:], 16) & 1 == 0, "and its flags tell other services that it is not sampled"
     tracer.start("below", left.trace).end()
     left.end()
     tracer.start("kept", TRACE).end()
@@ -105,7 +108,7 @@ def test_who_keeps_a_trace_is_decided_where_it_begins(monkeypatch: pytest.Monkey
     assert [line["name"] for line in read_lines(tmp_path / "spans.jsonl")] == ["kept"]
 
 
-def test_a_library_that_is_switched_off_makes_no_places(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disabled_sdk_gives_spans_no_ids(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
     tracer = open_tracer("flobc-trainer", "here:1")
     span = tracer.start("train", links=[TRACE])
@@ -129,7 +132,7 @@ def test_another_protocol_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         open_tracer("flobc-trainer", "here:1")
 
 
-def test_a_wrong_limit_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_invalid_span_limit_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT", "many")
     with pytest.raises(UsageError, match="OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT"):
         open_tracer("flobc-trainer", "here:1")
@@ -141,14 +144,17 @@ def test_a_file_has_a_line_for_each_span(tmp_path: Path) -> None:
     span = tracer.start("record", TRACE, [TRACE] * (2 * MAX_TRACES), height=3)
     span.end(size_bytes=5)
     tracer.close()
+
     (line,) = read_lines(path)
     links = line.pop("links")
     assert isinstance(links, list)
     assert len(links) == MAX_TRACES
+
     start_ns, end_ns = line.pop("start_ns"), line.pop("end_ns")
     assert isinstance(start_ns, int)
     assert isinstance(end_ns, int)
     assert 0 < start_ns <= end_ns
+
     assert line == {
         "name": "record",
         "trace_id": "a" * 32,
@@ -160,7 +166,7 @@ def test_a_file_has_a_line_for_each_span(tmp_path: Path) -> None:
     }
 
 
-def test_a_file_that_has_grown_long_is_set_aside(tmp_path: Path) -> None:
+def test_a_long_file_is_rotated(tmp_path: Path) -> None:
     path = tmp_path / "spans.jsonl"
     path.write_text("old\n")
     SpanFile(path, max_bytes=3).export([])
@@ -168,7 +174,7 @@ def test_a_file_that_has_grown_long_is_set_aside(tmp_path: Path) -> None:
     assert path.read_text() == ""
 
 
-def test_a_file_that_cannot_be_written_harms_nobody(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_file_that_cannot_be_written_only_gives_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     tracer = open_tracer("flobc-ledger", "here:1", tmp_path)
     tracer.start("record").end()
     tracer.close()

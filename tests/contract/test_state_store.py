@@ -38,7 +38,7 @@ def test_returns_what_was_put(ledger_adapter: LedgerAdapter, store: StateStore, 
     assert ledger_adapter.states().get(name) == state
 
 
-def test_states_do_not_share_a_place(store: StateStore) -> None:
+def test_states_do_not_overwrite_each_other(store: StateStore) -> None:
     states = [STATE, STATE[1:]]
     for state in states:
         store.put(compute_state_digest(state), state)
@@ -46,7 +46,7 @@ def test_states_do_not_share_a_place(store: StateStore) -> None:
 
 
 def test_invalid_state_under_another_digest(store: StateStore) -> None:
-    """Nobody may start from a state that is not the one a block names."""
+    """A node must not start from another state than the one that a block names."""
     store.put(digest("another"), STATE)
     with pytest.raises(DataError, match=digest("another").hex()):
         store.get(digest("another"))

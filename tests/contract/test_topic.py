@@ -1,4 +1,4 @@
-"""Topic: byte records in partitions that many append to and everybody reads alike."""
+"""Topic: byte records in partitions, which many writers append to and all readers see in the same order."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ LARGEST_BYTES = 1_048_000
 
 
 @dataclass(frozen=True)
-class Place:
+class TopicAccess:
     """One topic: opens handles on it and drops old records as retention would."""
 
     open: Callable[[], Topic]
     forget: Callable[[int, int], None]
 
 
-def build_memory_place(partitions: int) -> Place:
+def build_memory_access(partitions: int) -> TopicAccess:
     broker = MemoryBroker()
-    return Place(lambda: broker.open("t", partitions), lambda number, before: broker.forget("t", number, before))
+    return TopicAccess(lambda: broker.open("t", partitions), lambda number, before: broker.forget("t", number, before))
 
 
-def build_kafka_place(address: str, partitions: int, cleanup: ExitStack) -> Place:
+def build_kafka_access(address: str, partitions: int, cleanup: ExitStack) -> TopicAccess:
     settings, name = KafkaSettings(address), f"topic-{uuid.uuid4().hex}"
     ensure_topic(settings, name, partitions, None)
 
@@ -52,41 +52,41 @@ def build_kafka_place(address: str, partitions: int, cleanup: ExitStack) -> Plac
         admin.delete_records({TopicPartition(name, number): before})
         admin.close()
 
-    return Place(open_handle, forget)
+    return TopicAccess(open_handle, forget)
 
 
 @pytest.fixture(params=["memory", pytest.param("kafka", marks=[pytest.mark.integration, pytest.mark.slow])])
-def build(request: pytest.FixtureRequest) -> Iterator[Callable[[int], Place]]:
+def build(request: pytest.FixtureRequest) -> Iterator[Callable[[int], TopicAccess]]:
     with ExitStack() as cleanup:
         if request.param == "memory":
-            yield build_memory_place
+            yield build_memory_access
         else:
             address = request.getfixturevalue("kafka_address")
-            yield lambda partitions: build_kafka_place(address, partitions, cleanup)
+            yield lambda partitions: build_kafka_access(address, partitions, cleanup)
 
 
 @pytest.fixture
-def place(build: Callable[[int], Place]) -> Place:
+def access(build: Callable[[int], TopicAccess]) -> TopicAccess:
     return build(PARTITIONS)
 
 
 @pytest.fixture
-def log(build: Callable[[int], Place]) -> Place:
+def log(build: Callable[[int], TopicAccess]) -> TopicAccess:
     """One partition, as a chain's log has."""
     return build(1)
 
 
-def test_an_empty_topic_ends_where_it_starts(place: Place) -> None:
-    topic = place.open()
+def test_an_empty_topic_ends_where_it_starts(access: TopicAccess) -> None:
+    topic = access.open()
     assert topic.partitions == PARTITIONS
     assert topic.ends() == dict.fromkeys(range(PARTITIONS), 0)
 
 
-def test_records_of_one_key_keep_their_order(place: Place) -> None:
-    topic = place.open()
+def test_records_of_one_key_keep_their_order(access: TopicAccess) -> None:
+    topic = access.open()
     sent = [(b"key %d" % (number % 7), b"%d" % number) for number in range(210)]
     append_all(topic, sent)
-    actual = read_entries(place.open(), len(sent))
+    actual = read_entries(access.open(), len(sent))
     partitions = set()
     for key in {key for key, _ in sent}:
         values = [value for other, value in sent if other == key]
@@ -97,8 +97,8 @@ def test_records_of_one_key_keep_their_order(place: Place) -> None:
     assert len(partitions) > 1
 
 
-def test_offsets_grow_up_to_the_end(place: Place) -> None:
-    topic = place.open()
+def test_offsets_grow_up_to_the_end(access: TopicAccess) -> None:
+    topic = access.open()
     append_all(topic, [(b"%d" % number, b"record") for number in range(50)])
     actual = read_entries(topic, 50)
     for number, end in topic.ends().items():
@@ -107,7 +107,7 @@ def test_offsets_grow_up_to_the_end(place: Place) -> None:
         assert max(offsets, default=-1) + 1 == end
 
 
-def test_two_readers_see_the_same_and_so_does_one_that_comes_later(log: Place) -> None:
+def test_two_readers_see_the_same_and_so_does_one_that_comes_later(log: TopicAccess) -> None:
     writers, early = [log.open(), log.open()], log.open()
     assert early.read(0) == []
     with ThreadPoolExecutor(2) as executor:
@@ -118,7 +118,7 @@ def test_two_readers_see_the_same_and_so_does_one_that_comes_later(log: Place) -
     assert read_entries(log.open(), 80) == seen
 
 
-def test_reads_what_comes_in_while_it_waits(log: Place) -> None:
+def test_reads_what_comes_in_while_it_waits(log: TopicAccess) -> None:
     reader, writer = log.open(), log.open()
     with ThreadPoolExecutor(1) as executor:
         waiting = executor.submit(read_entries, reader, 1)
@@ -126,8 +126,8 @@ def test_reads_what_comes_in_while_it_waits(log: Place) -> None:
         assert [entry.value for entry in waiting.result()] == [b"record"]
 
 
-def test_many_threads_append_through_one_handle(place: Place) -> None:
-    topic = place.open()
+def test_many_threads_append_through_one_handle(access: TopicAccess) -> None:
+    topic = access.open()
     with ThreadPoolExecutor(8) as executor:
         list(
             executor.map(
@@ -137,7 +137,7 @@ def test_many_threads_append_through_one_handle(place: Place) -> None:
     assert len(read_entries(topic, 160)) == 160
 
 
-def test_seeks_to_an_offset_and_back_to_the_oldest(log: Place) -> None:
+def test_seeks_to_an_offset_and_back_to_the_oldest(log: TopicAccess) -> None:
     topic = log.open()
     append_all(topic, [(b"key", b"%d" % number) for number in range(10)])
     actual = read_entries(topic, 10)
@@ -151,8 +151,8 @@ def test_seeks_to_an_offset_and_back_to_the_oldest(log: Place) -> None:
     assert [entry.value for entry in read_entries(topic, 1)] == [b"next"]
 
 
-def test_partitions_that_are_not_named_start_at_their_oldest(place: Place) -> None:
-    topic = place.open()
+def test_partitions_that_are_not_named_start_at_their_oldest(access: TopicAccess) -> None:
+    topic = access.open()
     append_all(topic, [(b"%d" % number, b"%d" % number) for number in range(30)])
     ends = topic.ends()
     topic.seek({0: ends[0]})
@@ -161,7 +161,7 @@ def test_partitions_that_are_not_named_start_at_their_oldest(place: Place) -> No
     assert len(actual) == 30 - ends[0]
 
 
-def test_an_empty_read_comes_back_in_time(log: Place) -> None:
+def test_an_empty_read_comes_back_in_time(log: TopicAccess) -> None:
     topic = log.open()
     before_s = time.monotonic()
     assert topic.read(0.3) == []
@@ -170,12 +170,12 @@ def test_an_empty_read_comes_back_in_time(log: Place) -> None:
 
 
 @pytest.mark.parametrize("positions", [{7: 0}, {-1: 0}, {0: -1}])
-def test_invalid_positions_are_refused(place: Place, positions: dict[int, int]) -> None:
+def test_invalid_positions_are_refused(access: TopicAccess, positions: dict[int, int]) -> None:
     with pytest.raises(DataError, match="partition"):
-        place.open().seek(positions)
+        access.open().seek(positions)
 
 
-def test_invalid_position_past_the_end_is_no_wait(log: Place) -> None:
+def test_invalid_position_past_the_end_raises_instead_of_waiting(log: TopicAccess) -> None:
     """A log that lost its tail must not be taken for one that is quiet."""
     topic = log.open()
     append_all(topic, [(b"key", b"record")])
@@ -184,7 +184,7 @@ def test_invalid_position_past_the_end_is_no_wait(log: Place) -> None:
         read_entries(topic, 1)
 
 
-def test_invalid_position_before_the_oldest_is_no_skip(log: Place) -> None:
+def test_invalid_position_before_the_oldest_raises_instead_of_skipping(log: TopicAccess) -> None:
     topic = log.open()
     append_all(topic, [(b"key", b"%d" % number) for number in range(5)])
     log.forget(0, 3)
@@ -196,7 +196,7 @@ def test_invalid_position_before_the_oldest_is_no_skip(log: Place) -> None:
     assert [entry.offset for entry in read_entries(topic, 2)] == [3, 4]
 
 
-def test_a_reader_that_retention_overtook_says_so(log: Place) -> None:
+def test_a_reader_that_retention_overtook_says_so(log: TopicAccess) -> None:
     topic = log.open()
     append_all(topic, [(b"key", b"first")])
     assert len(read_entries(topic, 1)) == 1
@@ -209,7 +209,7 @@ def test_a_reader_that_retention_overtook_says_so(log: Place) -> None:
         read_entries(late, 1)
 
 
-def test_invalid_records_are_refused_and_add_nothing(log: Place) -> None:
+def test_invalid_records_are_refused_and_add_nothing(log: TopicAccess) -> None:
     topic = log.open()
     with pytest.raises(LocalProtocolError, match="WIRE-10"):
         topic.append(b"key", b"")
@@ -218,14 +218,14 @@ def test_invalid_records_are_refused_and_add_nothing(log: Place) -> None:
     assert topic.ends() == {0: 0}
 
 
-def test_the_largest_records_arrive_whole(log: Place) -> None:
+def test_the_largest_records_arrive_whole(log: TopicAccess) -> None:
     topic = log.open()
     values = [bytes([number]) * (LARGEST_BYTES - len(b"key")) for number in range(1, 6)]
     append_all(topic, [(b"key", value) for value in values])
     assert [entry.value for entry in read_entries(topic, 5)] == values
 
 
-def test_what_was_appended_is_there_after_closing(log: Place) -> None:
+def test_what_was_appended_is_there_after_closing(log: TopicAccess) -> None:
     topic = log.open()
     futures = [topic.append(b"key", b"%d" % number) for number in range(100)]
     topic.close(30)
@@ -236,7 +236,7 @@ def test_what_was_appended_is_there_after_closing(log: Place) -> None:
     assert len(read_entries(log.open(), 100)) == 100
 
 
-def test_traces_go_beside_a_record_and_change_nothing_of_it(log: Place) -> None:
+def test_traces_go_beside_a_record_and_change_nothing_of_it(log: TopicAccess) -> None:
     """WIRE-15."""
     writer, reader = log.open(), log.open()
     other = TRACE.replace("a", "c")

@@ -49,7 +49,7 @@ def chain(tmp_path: Path) -> tuple[Path, str]:
 
 
 @pytest.mark.slow
-def test_a_record_goes_there_and_back_and_nothing_stays(
+def test_a_record_makes_a_round_trip_and_its_topic_is_deleted(
     chain: tuple[Path, str],
     kafka_address: str,
     redis_address: str,  # noqa: F811
@@ -61,7 +61,7 @@ def test_a_record_goes_there_and_back_and_nothing_stays(
     assert not any(name.startswith("flobc.test.") for name in list_topics(kafka_address))
 
 
-def test_a_redis_that_refuses_is_a_sentence(
+def test_a_refusal_by_redis_is_one_sentence(
     chain: tuple[Path, str],
     kafka_address: str,
     redis_address: str,  # noqa: F811

@@ -102,20 +102,23 @@ def test_acknowledged_records_survive_the_death_of_the_broker(broker: LocalServe
 
 @pytest.mark.slow
 def test_an_outage_is_reported_in_time_and_then_overcome(broker: LocalServer, name: str) -> None:
-    """Both ends go on with the handles they had; nothing acknowledged is lost or turned round."""
+    """Writer and reader continue with their handles, and no acknowledged record is lost or reordered."""
     settings = impatient(broker.address)
     ensure_topic(settings, name, 1, None)
     with opened(settings, name) as writer, opened(settings, name) as reader:
         append_one(writer, b"before")
+
         broker.kill()
         for number in range(2):
             failure = expect_transient(lambda number=number: append_one(writer, b"lost %d" % number))  # type: ignore[misc]
             assert broker.address in str(failure)
             assert failure.delay_s > 0
         assert [entry.value for entry in keep_reading_until_it_fails(reader)] in ([b"before"], [])
+
         start_again(broker)
         for number in range(20):
             keep_trying(lambda number=number: append_one(writer, b"after %d" % number))  # type: ignore[misc]
+
         reader.seek({})
         actual: list[bytes] = []
         while not actual or actual[-1] != b"after 19":
@@ -178,7 +181,7 @@ def test_closing_does_not_wait_for_a_broker_that_hangs(broker: LocalServer, name
         expect_transient(lambda: future.result(1))
 
 
-def test_a_producer_that_died_is_made_anew(kafka_address: str, name: str) -> None:
+def test_a_dead_producer_is_replaced(kafka_address: str, name: str) -> None:
     """After a fatal error the library's producer fails every record that it is given."""
     settings = impatient(kafka_address)
     ensure_topic(settings, name, 1, None)
@@ -193,7 +196,7 @@ def test_a_producer_that_died_is_made_anew(kafka_address: str, name: str) -> Non
         assert not dead._sender.is_alive()
 
 
-def test_a_consumer_that_shows_nothing_is_made_anew(
+def test_a_consumer_that_receives_nothing_is_replaced(
     kafka_address: str, name: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Without a record lost or read twice."""
@@ -234,7 +237,7 @@ def test_a_broker_that_hangs_keeps_no_client_from_connecting(kafka_address: str)
 
 
 @pytest.mark.slow
-def test_kafka_that_is_not_there_is_no_hang_and_leaves_no_threads(name: str) -> None:
+def test_an_unreachable_kafka_fails_in_time_and_leaves_no_threads(name: str) -> None:
     settings = impatient(f"127.0.0.1:{find_free_port()}", connect_timeout_s=0.5)
     before = set(threading.enumerate())
     for _ in range(3):
@@ -243,12 +246,12 @@ def test_kafka_that_is_not_there_is_no_hang_and_leaves_no_threads(name: str) -> 
     assert set(threading.enumerate()) <= before
 
 
-def test_a_host_without_address_is_no_hang(name: str) -> None:
+def test_an_unresolvable_host_fails_in_time(name: str) -> None:
     settings = impatient("nowhere.invalid:9092", connect_timeout_s=0.5)
     expect_transient(lambda: KafkaTopic(settings, name))
 
 
-def test_a_topic_that_is_not_there_yet_is_worth_waiting_for(kafka_address: str, name: str) -> None:
+def test_a_missing_topic_is_a_transient_error(kafka_address: str, name: str) -> None:
     failure = expect_transient(lambda: KafkaTopic(KafkaSettings(kafka_address), name))
     assert name in str(failure)
 
@@ -263,7 +266,7 @@ def test_closing_leaves_no_threads(kafka_address: str, name: str) -> None:
     assert set(threading.enumerate()) <= before
 
 
-def test_a_topic_is_made_once_with_what_it_needs(kafka_address: str, name: str) -> None:
+def test_a_topic_is_created_once_with_the_settings_that_it_needs(kafka_address: str, name: str) -> None:
     settings = KafkaSettings(kafka_address)
     for _ in range(2):
         ensure_topic(settings, name, 4, 86_400)
@@ -276,10 +279,10 @@ def test_a_topic_is_made_once_with_what_it_needs(kafka_address: str, name: str) 
     ensure_topic(settings, name, 4, 3_600)  # kept for longer than asked: nothing is lost
 
 
-def test_looking_at_a_topic_makes_none(kafka_address: str, name: str) -> None:
+def test_checking_a_topic_does_not_create_it(kafka_address: str, name: str) -> None:
     settings = KafkaSettings(kafka_address)
     assert not check_topic(settings, name, 1, None)
-    assert not check_topic(settings, name, 1, None), "it was made by looking at it"
+    assert not check_topic(settings, name, 1, None), "the check has created it"
     ensure_topic(settings, name, 1, None)
     assert check_topic(settings, name, 1, None)
     with pytest.raises(UsageError, match="has 1 partitions, expected 2"):
@@ -287,7 +290,7 @@ def test_looking_at_a_topic_makes_none(kafka_address: str, name: str) -> None:
     assert tuple(map(int, get_version(settings).split("."))) >= (3, 0)
 
 
-def test_many_services_may_make_a_topic_at_once(kafka_address: str, name: str) -> None:
+def test_many_services_may_create_a_topic_at_once(kafka_address: str, name: str) -> None:
     failures: list[Exception] = []
 
     def ensure() -> None:
@@ -332,8 +335,8 @@ def test_invalid_topic_settings_are_refused(
         ensure_topic(KafkaSettings(kafka_address), name, 1, None)
 
 
-def test_invalid_record_for_the_topic_is_not_tried_for_ever(kafka_address: str, name: str) -> None:
-    """Who changes a topic under a running service hears of it, and records that fit go on."""
+def test_invalid_record_for_the_topic_is_not_retried(kafka_address: str, name: str) -> None:
+    """A running service reports a topic whose limit was lowered, and still appends the records that fit."""
     admin = KafkaAdminClient(bootstrap_servers=kafka_address)
     options = {"num_partitions": 1, "replication_factor": 1, "configs": {"max.message.bytes": "1000"}}
     admin.create_topics({name: options})
@@ -345,17 +348,17 @@ def test_invalid_record_for_the_topic_is_not_tried_for_ever(kafka_address: str, 
         assert [entry.value for entry in read_entries(topic, 1)] == [b"small"]
 
 
-def test_invalid_record_that_was_packed_reaches_no_reader(kafka_address: str, name: str) -> None:
-    """A few kilobytes that unpack to more than a record may have would fill the memory of everybody who reads them."""
+def test_invalid_compressed_record_reaches_no_reader(kafka_address: str, name: str) -> None:
+    """A few kilobytes that decompress to more than the limit of a record would fill the memory of every reader."""
     settings = KafkaSettings(kafka_address)
     ensure_topic(settings, name, 1, None)
-    packing = KafkaProducer(bootstrap_servers=kafka_address, compression_type="gzip", max_request_size=1 << 24)
+    compressing = KafkaProducer(bootstrap_servers=kafka_address, compression_type="gzip", max_request_size=1 << 24)
     try:
-        packing.send(name, bytes(1_000)).get(PATIENCE_S)
+        compressing.send(name, bytes(1_000)).get(PATIENCE_S)
         with pytest.raises(MessageSizeTooLargeError):
-            packing.send(name, bytes(1 << 23)).get(PATIENCE_S)
+            compressing.send(name, bytes(1 << 23)).get(PATIENCE_S)
     finally:
-        packing.close()
+        compressing.close()
     with opened(settings, name) as topic:
         append_one(topic, b"next")
         assert [entry.value for entry in read_entries(topic, 2)] == [bytes(1_000), b"next"]
@@ -368,14 +371,14 @@ def make_with_defaults(address: str, name: str, partitions: int = 1) -> None:
         admin.create_topics({name: options}, wait_for_metadata=True)
 
 
-def test_invalid_record_that_the_broker_leaves_packed_is_read_as_empty(kafka_address: str, name: str) -> None:
+def test_invalid_record_that_the_broker_leaves_compressed_is_read_as_empty(kafka_address: str, name: str) -> None:
     """WIRE-15. A managed broker may store batches as their writers have compressed them."""
     settings = KafkaSettings(kafka_address)
     make_with_defaults(kafka_address, name)
     ensure_topic(settings, name, 1, None)
-    packing = KafkaProducer(bootstrap_servers=kafka_address, compression_type="gzip", max_request_size=1 << 24)
-    with closing(packing):
-        packing.send(name, bytes(1 << 23)).get(PATIENCE_S)
+    compressing = KafkaProducer(bootstrap_servers=kafka_address, compression_type="gzip", max_request_size=1 << 24)
+    with closing(compressing):
+        compressing.send(name, bytes(1 << 23)).get(PATIENCE_S)
     with opened(settings, name) as topic:
         append_one(topic, b"next")
         assert [(entry.offset, entry.value[:9]) for entry in read_entries(topic, 2)] == [(0, b""), (1, b"next")]

@@ -38,7 +38,7 @@ def admin(kafka_address: str) -> Iterator[KafkaAdminClient]:
     client.close()
 
 
-def make_anew(admin: KafkaAdminClient, settings: KafkaSettings, name: str, count: int) -> None:
+def recreate_topic(admin: KafkaAdminClient, settings: KafkaSettings, name: str, count: int) -> None:
     """Delete a topic and make another one of its name, with records."""
     admin.delete_topics([name])
     keep_trying(lambda: ensure_topic(settings, name, 1, None))
@@ -66,7 +66,7 @@ def test_a_writers_clock_does_not_matter(settings: KafkaSettings, name: str, hou
     topic.close(1)
 
 
-def test_a_topic_that_forgets_drops_whole_segments_in_time(
+def test_a_lossy_topic_drops_whole_segments_in_time(
     settings: KafkaSettings, admin: KafkaAdminClient, name: str
 ) -> None:
     """Kafka begins a segment after a week by default, and drops none that is written to."""
@@ -75,7 +75,7 @@ def test_a_topic_that_forgets_drops_whole_segments_in_time(
     assert (actual["retention.ms"]["value"], actual["segment.ms"]["value"]) == ("600000", "600000")
 
 
-def test_a_reader_passes_over_what_kafka_dropped(settings: KafkaSettings, admin: KafkaAdminClient, name: str) -> None:
+def test_a_reader_skips_what_kafka_deleted(settings: KafkaSettings, admin: KafkaAdminClient, name: str) -> None:
     ensure_topic(settings, name, 1, DAY_S)
     topic = KafkaTopic(settings, name, is_lossy=True)
     append_all(topic, [(b"key", b"%d" % number) for number in range(5)])
@@ -87,7 +87,7 @@ def test_a_reader_passes_over_what_kafka_dropped(settings: KafkaSettings, admin:
 
 
 @pytest.mark.parametrize("is_reading", [False, True])
-def test_a_topic_made_anew_under_its_name_is_told(
+def test_a_recreated_topic_is_detected(
     settings: KafkaSettings, admin: KafkaAdminClient, name: str, monkeypatch: pytest.MonkeyPatch, *, is_reading: bool
 ) -> None:
     """Its offsets are another log's: reading on would skip its first records."""
@@ -106,15 +106,15 @@ def test_a_topic_made_anew_under_its_name_is_told(
         except FlobcError as error:
             failures.append(error)
 
-    def read_forgetful() -> None:
+    def read_lossy() -> None:
         while len(actual) < 8:
             actual.extend(entry.value for entry in keep_trying(lambda: lossy.read(0.5)))
 
-    threads = [threading.Thread(target=target, daemon=True) for target in (read_complete, read_forgetful)]
+    threads = [threading.Thread(target=target, daemon=True) for target in (read_complete, read_lossy)]
     if is_reading:
         for thread in threads:
             thread.start()
-    make_anew(admin, settings, name, 8)
+    recreate_topic(admin, settings, name, 8)
     for thread in threads:
         if not is_reading:
             thread.start()

@@ -35,13 +35,13 @@ def read_values(topic: KafkaTopic) -> list[bytes]:
 
 
 def wait_for_doctor(settings: KafkaSettings, name: str, level: str, words: str) -> None:
-    def is_said() -> bool:
+    def is_reported() -> bool:
         with suppress(TransientError):
             result = check_copies(name, describe_replication(settings, name))
             return result.level == level and words in result.message
         return False
 
-    wait_until(is_said, f"the doctor to say '{words}'", LIMIT_S)
+    wait_until(is_reported, f"the doctor to say '{words}'", LIMIT_S)
 
 
 def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: KafkaCluster) -> None:
@@ -50,8 +50,8 @@ def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: 
     settings = KafkaSettings(cluster.address)
     keep_trying(lambda: ensure_topic(settings, name, 1, None))
     wait_for_doctor(settings, name, "ok", "3, all in sync; a write needs 2")
-    said = {result.check: result for result in check_kafka(cluster.address, genesis)}
-    assert "1.0 MB/s" in said["Kafka's socket buffers"].message, "Kafka's default buffers are 100 KiB"
+    results = {result.check: result for result in check_kafka(cluster.address, genesis)}
+    assert "1.0 MB/s" in results["Kafka's socket buffers"].message, "Kafka's default buffers are 100 KiB"
     topic = KafkaTopic(settings, name)
     try:
         for broker in (1, 2, 3):

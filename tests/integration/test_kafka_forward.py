@@ -24,11 +24,12 @@ POD = f"{RELEASE}-kafka-0"
 
 
 def test_a_lost_update_is_found_through_the_kubernetes_api(tmp_path: Path) -> None:
-    """ROUND-12: the chain decides one of two complete updates, and goes on until the other one is too old."""
+    """ROUND-12: the chain decides one of two complete updates, and continues until the other one is too old."""
     chain = build_chain()
     headers = [chain.update(0), chain.update(2)]
     for _ in range(chain.genesis.params.sync.max_staleness + 1):
         chain.play_round(0, 1)
+
     port = find_free_port("127.0.0.1")
     advertised = f"{POD}.{RELEASE}-kafka.{NAMESPACE}.svc:{KAFKA_PORT}"
     with kafka_behind(tmp_path / "kafka", port, advertised) as direct, serving_api() as api:
@@ -36,6 +37,7 @@ def test_a_lost_update_is_found_through_the_kubernetes_api(tmp_path: Path) -> No
         api.ports[POD, KAFKA_PORT] = ("127.0.0.1", port)
         cluster = connect(str(api.write_kubeconfig(tmp_path / "kubeconfig")))
         ensure_topic(KafkaSettings(direct), "updates", 2, None)
+
         with (
             reaching_kafka(Release(cluster, NAMESPACE, RELEASE), "load") as forwarded,
             KafkaTopic(KafkaSettings(direct), "updates") as writer,
@@ -47,4 +49,5 @@ def test_a_lost_update_is_found_through_the_kubernetes_api(tmp_path: Path) -> No
                         writer.append(header.trainer, encode_record(record)).result(PATIENCE_S)
                 delivery.catch_up(PATIENCE_S)
                 statuses = delivery.count_statuses(build_book(chain))
+
     assert statuses == {DeliveryStatus.DECIDED: 1, DeliveryStatus.LOST: 1}

@@ -65,19 +65,23 @@ def test_a_chain_outlives_its_tokens_and_their_server_s_outage(servers: ManagedS
         services = system.list_service_ids()
         logs = [system.get_process(service).log for service in services]
         system.wait_for_height(2)
+
         servers.tokens.is_down = True
         wait_until(lambda: all('HTTP 503); trying again."' in log.read_text() for log in logs), "expired tokens")
         servers.tokens.is_down = False
         system.wait_for_blocks(3)
+
         genesis = load_genesis(system.root)
         findings = [*check_kafka(servers.kafka, genesis), *check_redis(servers.redis, genesis)]
         assert [each for each in findings if each.level != "ok" and "socket buffers" not in each.check] == []
         assert sum(each.check.startswith("certificate") for each in findings) == 3
+
         limit_client(servers.operator, "validator-0", consumer_byte_rate=1_000)
         wait_until(lambda: list(check_health_issues(system.root)), "a report of throttling")
         (finding,) = check_health_issues(system.root)
         assert (finding.check, finding.message[:15]) == ("validator-0", "Kafka throttles")
         assert system.list_service_ids() == services
+
     assert not any(secret in log.read_text() for log in logs for secret in (servers.client_secret, "eyJ"))
     log = servers.topic_prefix + get_topic_names(genesis)[0]
     with servers.open_admin() as admin:

@@ -149,7 +149,7 @@ def test_validators_write_no_updates(kafka: SecureKafka) -> None:
 
 
 @pytest.mark.parametrize("user", ["trainer-0", "validator-0", "stranger"])
-def test_nobody_makes_other_topics(kafka: SecureKafka, user: str) -> None:
+def test_no_user_may_create_other_topics(kafka: SecureKafka, user: str) -> None:
     expect_refusal(lambda: ensure_topic(kafka.build_settings(user), "flobc.other.log", 1, None), "flobc.other.log")
     with kafka.open_admin() as admin:
         assert "flobc.other.log" not in admin.list_topics()
@@ -173,31 +173,32 @@ def test_a_mechanism_that_the_broker_does_not_know_is_refused(kafka: SecureKafka
 
 
 def test_a_certificate_is_as_good_as_a_password(kafka: SecureKafka, ca: Path) -> None:
-    """Whoever the certificate names has that user's rights and no others."""
+    """A client has the rights of the user that its certificate names, and no others."""
     settings = kafka.build_tls_settings(build_tls(ca, "trainer-0"))
     append(settings, UPDATES)
     ledger = kafka.build_tls_settings(build_tls(ca, "ledger-0"))
     expect_refusal(lambda: append(ledger, LOG), f"append to {LOG}")
 
 
-def test_without_a_certificate_of_the_authority_nobody_comes_in(kafka: SecureKafka, tmp_path: Path) -> None:
+def test_a_client_without_a_certificate_of_the_authority_is_refused(kafka: SecureKafka, tmp_path: Path) -> None:
     other = build_authority(tmp_path / "other")
     for tls in (None, build_tls(other, "trainer-0")):
         expect_refusal(lambda tls=tls: append(kafka.build_tls_settings(tls), UPDATES), "rejects our certificate")  # type: ignore[misc]
 
 
-def test_a_broker_of_another_authority_is_not_spoken_to(kafka: SecureKafka, tmp_path: Path) -> None:
+def test_a_broker_of_another_authority_is_not_trusted(kafka: SecureKafka, tmp_path: Path) -> None:
     other = build_authority(tmp_path / "other")
     settings = dataclasses.replace(kafka.build_settings("trainer-0"), tls_ca_file=other)
     expect_refusal(lambda: append(settings, UPDATES), "is not trusted")
 
 
-def test_byte_rates_are_set_for_everybody(kafka: SecureKafka, tmp_path: Path) -> None:
+def test_byte_rates_are_set_for_every_user(kafka: SecureKafka, tmp_path: Path) -> None:
     """The script's own commands, carried out by Kafka's program for one user, and read back."""
     named = {
         command[command.index("--entity-name") + 1] for command in record_script(CHAIN, USERS) if "users" in command
     }
     assert named == {name for names in USERS.values() for name in names}
+
     admin = tmp_path / "admin.properties"
     admin.write_text(
         "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\nssl.truststore.type=PEM\n"
@@ -205,15 +206,17 @@ def test_byte_rates_are_set_for_everybody(kafka: SecureKafka, tmp_path: Path) ->
         "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required "
         f'username="{ADMIN}" password="{kafka.passwords[ADMIN]}";\n'
     )
+
     java = f'exec java -Xmx128m -XX:TieredStopAtLevel=1 -cp "{fetch_jars()}/*"'
     for name, text in {"kafka-configs.sh": f'{java} kafka.admin.ConfigCommand "$@"', "kafka-acls.sh": "exit 0"}.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
     run_script(tmp_path, kafka.address, admin, CHAIN, {"trainer": ["trainer-0"]}, {"TRAINER_BYTES_PER_S": "123456"})
+
     asked = [tmp_path / "kafka-configs.sh", "--bootstrap-server", kafka.address, "--command-config", admin]
-    said = subprocess.run(
+    output = subprocess.run(
         [*asked, "--describe", "--entity-type", "users", "--entity-name", "trainer-0"],
         check=True, capture_output=True, text=True,
     ).stdout  # fmt: skip
-    assert "producer_byte_rate=123456.0" in said
-    assert "consumer_byte_rate=123456.0" in said
+    assert "producer_byte_rate=123456.0" in output
+    assert "consumer_byte_rate=123456.0" in output

@@ -1,4 +1,4 @@
-"""Redis with TLS and users: a ledger does its whole work with the sample rights, and nobody else gets anywhere."""
+"""Redis with TLS and users: a ledger does its whole work with the sample rights, and other users are refused."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def expect_refusal(action: Callable[[], object], *words: str) -> str:
     return sentence
 
 
-def test_a_ledger_keeps_and_forgets_with_its_rights(ledger: RedisClient) -> None:
+def test_a_ledger_stores_and_deletes_with_its_rights(ledger: RedisClient) -> None:
     """Blocks are appended in ``test_security_system``, on the same rights."""
     check_server(ledger)
     states, models = RedisStates(ledger), RedisModels(ledger, CHUNK_SIZE)
@@ -97,7 +97,7 @@ def test_a_script_reaches_no_other_keys(ledger: RedisClient) -> None:
     expect_refusal(lambda: run(["other:key"], []), "refuses the user ledger")
 
 
-def test_an_operator_looks_and_changes_nothing(ledger: RedisClient, operator: RedisClient) -> None:
+def test_an_operator_reads_but_cannot_write(ledger: RedisClient, operator: RedisClient) -> None:
     key = ledger.key("state", "seen")
     ledger.call("SET", key, "1")
     assert operator.call("GET", key) == b"1"
@@ -106,7 +106,7 @@ def test_an_operator_looks_and_changes_nothing(ledger: RedisClient, operator: Re
         expect_refusal(lambda command=command: operator.call(*command), "refuses the user operator")  # type: ignore[misc]
 
 
-def test_whoever_is_no_ledger_gets_nothing(redis: SecureRedis, tls: TlsSettings) -> None:
+def test_other_users_and_wrong_passwords_are_refused(redis: SecureRedis, tls: TlsSettings) -> None:
     """A trainer's certificate is of the same authority, and opens nothing here; neither does a wrong password."""
     for user, password in (("trainer-0", "its own"), ("ledger", "not the password"), ("default", "")):
         client = RedisClient(redis.build_settings(user, password, tls, tls.ca))

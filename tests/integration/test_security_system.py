@@ -1,4 +1,4 @@
-"""A whole chain over Kafka, Redis and gRPC that know everybody, with the sample rights and not a right more."""
+"""A whole chain over Kafka, Redis and gRPC that authenticate every client, with only the sample rights."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ KINDS = {
 
 
 class SecureSystem:
-    """A ledger, validators and a trainer, each told by a file of its own who it is."""
+    """A ledger, validators and a trainer, each with its own settings file and identity."""
 
     def __init__(self, root: Path, kafka: SecureKafka, redis: SecureRedis, ca: Path) -> None:
         self.root, self.kafka, self.redis, self.ca = root, kafka, redis, ca
@@ -73,6 +73,7 @@ class SecureSystem:
         validators = [self.addresses[other] for other in USERS["validator"] if other != name]
         password, tls = node / "kafka-password", self.tls[name]
         password.write_text(self.kafka.passwords[name] + "\n")
+
         lines = {
             "GENESIS": self.root / "genesis",
             "DATA": node,
@@ -87,6 +88,7 @@ class SecureSystem:
             "GRPC_CERTIFICATE": tls.certificate,
             "GRPC_KEY": tls.key,
         }
+
         if role == "ledger":
             (node / "redis-password").write_text(self.redis.passwords["ledger"])
             lines |= {"REDIS": f"rediss://{self.redis.address}", "REDIS_USER": "ledger", "REDIS_CA": self.ca}
@@ -98,8 +100,9 @@ class SecureSystem:
             lines["INITIAL_MODEL"] = self.root / "initial"
         if role == "trainer":
             lines["LEDGERS"] = self.addresses["ledger-0"]
+
         file = node / "settings"
-        file.write_text("# who I am\n" + "".join(f"FLOBC_{key}={value}\n" for key, value in lines.items()))
+        file.write_text("# a comment\n" + "".join(f"FLOBC_{key}={value}\n" for key, value in lines.items()))
         return file
 
     def start(self, name: str) -> None:
@@ -107,13 +110,13 @@ class SecureSystem:
         settings, loop = load_settings(kind, self.write_settings(name)), EventLoop(prepare_worker)
         self.loops[name] = loop
 
-        def be() -> None:
+        def run_service() -> None:
             try:
                 run(settings, loop)  # type: ignore[operator]
             except BaseException as error:
                 self.errors.append(error)
 
-        self.threads.append(threading.Thread(target=be, name=name, daemon=True))
+        self.threads.append(threading.Thread(target=run_service, name=name, daemon=True))
         self.threads[-1].start()
 
     def stop(self) -> None:
@@ -126,7 +129,7 @@ class SecureSystem:
 
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureSystem]:
-    """Servers, and a chain that nobody works on yet."""
+    """Servers, and a chain whose services have not started yet."""
     tmp_path = tmp_path_factory.mktemp("secure")
     ca = build_authority(tmp_path / "ca")
     with ExitStack() as stack:
@@ -152,7 +155,7 @@ def create_chain(system: SecureSystem) -> None:
 
 
 def wait_for_head(client: LedgerClient, system: SecureSystem, height: int) -> None:
-    def has_come() -> bool:
+    def has_arrived() -> bool:
         if system.errors:
             raise system.errors[0]
         try:
@@ -161,7 +164,7 @@ def wait_for_head(client: LedgerClient, system: SecureSystem, height: int) -> No
             return False
         return head is not None and head.height >= height
 
-    wait_until(has_come, f"block {height} in the ledger")
+    wait_until(has_arrived, f"block {height} in the ledger")
 
 
 def list_denials(system: SecureSystem, tls: TlsSettings) -> list[bytes]:
@@ -199,31 +202,34 @@ def test_a_refused_service_ends_with_one_sentence(
         assert password not in run.stderr
 
 
-def look(system: SecureSystem, command: str, *options: str, tls: bool = True) -> int:
-    """Carry out a command on the ledger's address, as whoever has the trainer's certificate, or nobody."""
+def run_command(system: SecureSystem, command: str, *options: str, tls: bool = True) -> int:
+    """Run a command against the ledger's address, with the trainer's certificate or without any."""
     files = system.tls["trainer-0"]
     given = ["--tls-ca", files.ca, "--tls-certificate", files.certificate, "--tls-key", files.key] if tls else []
     return main([*command.split(), system.addresses["ledger-0"], *options, *map(str, given), "--json", "--quiet"])
 
 
-def require_looks(system: SecureSystem, chain: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Every command that looks at a chain reaches a ledger that knows who asks, and no other does."""
-    assert look(system, "status") == 0
+def require_reading_commands(system: SecureSystem, chain: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Every command that reads a chain reaches the ledger with a certificate, and fails without one."""
+    assert run_command(system, "status") == 0
     status = json.loads(capsys.readouterr().out)
     assert (status["chain_id"], status["path"]) == (chain, system.addresses["ledger-0"])
     assert status["height"] >= BLOCKS
-    assert look(system, "chain blocks", "--height", "1") == 0
+
+    assert run_command(system, "chain blocks", "--height", "1") == 0
     assert json.loads(capsys.readouterr().out)["height"] == 1
-    assert look(system, "chain watch", "--until", "1") == 0
+    assert run_command(system, "chain watch", "--until", "1") == 0
     assert json.loads(capsys.readouterr().out.splitlines()[-1])["height"] >= 1
-    assert look(system, "verify", "--chain-id", chain) == 0
+
+    assert run_command(system, "verify", "--chain-id", chain) == 0
     report = json.loads(capsys.readouterr().out)
     assert report["verified"]
     assert report["blocks_checked"] >= BLOCKS
     assert not report["complete"], "a ledger has no log, and verify must not claim it"
-    assert look(system, "verify", "--chain-id", "00" * 32) == EXIT_VERIFICATION
-    assert look(system, "verify", "--full") == EXIT_VERIFICATION
-    assert look(system, "status", tls=False) == EXIT_STOPPED
+    assert run_command(system, "verify", "--chain-id", "00" * 32) == EXIT_VERIFICATION
+    assert run_command(system, "verify", "--full") == EXIT_VERIFICATION
+
+    assert run_command(system, "status", tls=False) == EXIT_STOPPED
     assert "the server closed the connection" in capsys.readouterr().err
 
 
@@ -244,6 +250,7 @@ def test_the_sample_rights_are_enough_for_a_chain(system: SecureSystem, capsys: 
     other_threads = set(threading.enumerate())
     for name in ("ledger-0", *USERS["validator"], "trainer-0"):
         system.start(name)
+
     client = LedgerClient([system.addresses["ledger-0"]], system.tls["trainer-0"])
     try:
         wait_for_head(client, system, BLOCKS)
@@ -251,10 +258,12 @@ def test_the_sample_rights_are_enough_for_a_chain(system: SecureSystem, capsys: 
         for block in client.list_blocks(1):
             light.accept(block.header, block.certificate)
         assert light.head.height >= BLOCKS
+
         first = client.get_block(1)
         assert first is not None
         assert any(decision.weight for decision in first.accepted), "the trainer's update was not used"
-        require_looks(system, get_chain_id(genesis).hex(), capsys)
+
+        require_reading_commands(system, get_chain_id(genesis).hex(), capsys)
         with pytest.MonkeyPatch.context() as patch:
             for name in ("ca", "certificate", "key"):
                 patch.setenv(f"FLOBC_GRPC_{name.upper()}", str(getattr(system.tls["trainer-0"], name)))
@@ -262,5 +271,6 @@ def test_the_sample_rights_are_enough_for_a_chain(system: SecureSystem, capsys: 
         assert (served.level, served.check) == ("ok", f"certificate of ledger {system.addresses['ledger-0']}")
     finally:
         client.close()
+
     assert len(list_denials(system, system.tls["ledger-0"])) == before, "a ledger was refused something"
     require_failure_ends_readers(system, other_threads)

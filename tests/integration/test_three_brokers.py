@@ -1,4 +1,4 @@
-"""A chain on the chart's three brokers continues while any one of them is away, and after all have lost their data."""
+"""A chain on the chart's three brokers continues while any one of them is down, and after all have lost their data."""
 
 from __future__ import annotations
 
@@ -54,8 +54,8 @@ def read_digest(system: ExternalSystem, height: int) -> bytes:
 
 
 @contextmanager
-def away(brokers: ChartBrokers, index: int, fault: str) -> Iterator[None]:
-    """A broker is away for the length of the block, and runs again afterwards."""
+def outage(brokers: ChartBrokers, index: int, fault: str) -> Iterator[None]:
+    """A broker is down for the length of the block, and runs again afterwards."""
     node = brokers.nodes[index]
     assert node.pid is not None
     if fault == "frozen":
@@ -76,7 +76,7 @@ def check_copies(settings: KafkaSettings, name: str) -> None:
 
 
 def check_new_topic(settings: KafkaSettings) -> None:
-    """A topic that is created while a broker is away gets three copies too."""
+    """A topic that is created while a broker is down gets three copies too."""
     with pytest.raises(TransientError, match="tells no settings"):
         describe_replication(settings, "later")  # as from a broker that has not heard of a new topic yet
     keep_trying(lambda: ensure_topic(settings, "later", 1, None))
@@ -107,7 +107,7 @@ def test_brokers_are_killed_frozen_and_restarted_in_turn(
         height = system.read_height()
         certified[height] = read_digest(system, height)
         start_s = time.monotonic()
-        with away(brokers, index, fault):
+        with outage(brokers, index, fault):
             system.wait_for_blocks(NEW_BLOCKS)
             print(f"broker {index} {fault}: {NEW_BLOCKS} new blocks after {time.monotonic() - start_s:.1f} s")
             if (fault, index) == ("restarted", 0):

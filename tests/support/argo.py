@@ -1,6 +1,6 @@
 """The order in which Argo CD applies a rendered chart, and what it prunes. Argo CD itself is not run.
 
-**Source** Argo CD 3.6: ``gitops-engine/pkg/sync`` (``sync_tasks.go``, ``sync_phase.go``, ``hook/``, ``syncwaves/``),
+It follows Argo CD 3.6: ``gitops-engine/pkg/sync`` (``sync_tasks.go``, ``sync_phase.go``, ``hook/``, ``syncwaves/``),
 and ``controller/state.go`` for objects that no manifest contains.
 """
 
@@ -21,18 +21,22 @@ _HELM_EVENTS = {
 }
 """Argo CD cannot tell an install from an upgrade. It ignores hooks of other events, such as tests."""
 _KINDS = (
-    *("NetworkPolicy", "PodDisruptionBudget", "ServiceAccount", "Secret", "ConfigMap", "PersistentVolumeClaim", "Role"),
-    *(
-        "RoleBinding",
-        "Service",
-        "Pod",
-        "Deployment",
-        "HorizontalPodAutoscaler",
-        "StatefulSet",
-        "Job",
-        "CronJob",
-        "Ingress",
-    ),
+    "NetworkPolicy",
+    "PodDisruptionBudget",
+    "ServiceAccount",
+    "Secret",
+    "ConfigMap",
+    "PersistentVolumeClaim",
+    "Role",
+    "RoleBinding",
+    "Service",
+    "Pod",
+    "Deployment",
+    "HorizontalPodAutoscaler",
+    "StatefulSet",
+    "Job",
+    "CronJob",
+    "Ingress",
 )
 """Those kinds of Argo CD's list that the charts have. Other kinds come last."""
 

@@ -22,11 +22,13 @@ def kafka_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if given:
         yield given
         return
+
     require_kafka()
     base = tmp_path_factory.getbasetemp()
     folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "shared-kafka"
     folder.mkdir(exist_ok=True)
-    users = folder / "users"
+    users = folder / "users"  # one character for each process that uses the broker; the last one stops it
+
     with locked(folder):
         address = (folder / "address").read_text() if DetachedProcess("Kafka", folder / "pid", folder).pid else ""
         if not address:
@@ -34,6 +36,7 @@ def kafka_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             (folder / "address").write_text(address)
             users.write_text("")
         users.write_text(users.read_text() + "x")
+
     yield address
     with locked(folder):
         users.write_text(users.read_text()[1:])

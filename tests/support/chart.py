@@ -45,7 +45,7 @@ def _render_once(values: str, name: str, namespace: str) -> dict[str, str]:
 
 
 def render_files(values: Item, name: str = "r1", namespace: str = "prod") -> dict[str, str]:
-    """Return what each template becomes. **Raises** HelmError for values that are refused."""
+    """Return what each template becomes, or raise HelmError for values that are refused."""
     actual = _render_once(json.dumps(values, sort_keys=True), name, namespace)
     return {path.removeprefix("flobc/templates/"): text for path, text in actual.items()}
 

@@ -28,8 +28,8 @@ class Api:
         self.refuses: set[str] = set()
         self.patches: dict[str, tuple[str | None, dict[str, Any]]] = {}
         self.requests: list[tuple[str, str | None]] = []  # the path with its query, and the header Authorization
-        self.half: dict[str, dict[str, Any]] = {}
-        self.said = ""
+        self.after_failure: dict[str, dict[str, Any]] = {}
+        self.output = ""
         api = self
 
         class Handler(BaseHTTPRequestHandler):

@@ -12,7 +12,7 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_serv
 
 
 class Collector(trace_service_pb2_grpc.TraceServiceServicer):
-    """Keeps the requests that came in."""
+    """Records the requests that it receives."""
 
     def __init__(self) -> None:
         self.requests: list[Any] = []

@@ -1,6 +1,6 @@
 """A small part of the Kubernetes API over HTTP, for the real client: StatefulSets, pods, ConfigMaps and others.
 
-It keeps objects and counts pods up or down when it is told; the rules of a real API server are its own.
+It keeps objects and counts pods up or down when a test asks for it. It enforces few of a real server's rules.
 """
 
 from __future__ import annotations
@@ -138,6 +138,7 @@ class KubeApi:
         for part, status in self.refusals.items():
             if part in path:
                 return status, {"kind": "Status", "code": status, "message": "no"}
+
         kinds = {
             f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets": self.sets,
             f"/apis/apps/v1/namespaces/{NAMESPACE}/deployments": self.deployments,
@@ -150,12 +151,14 @@ class KubeApi:
                 each for each in kinds[path].values() if wanted.items() <= each["metadata"].get("labels", {}).items()
             ]
             return 200, {"kind": "List", "items": chosen}
+
         if path == f"{CORE}/events":
             return 200, {"kind": "List", "items": self.events}
         if path == f"/api/v1/nodes/{NODE}":
             return 200, {"metadata": {"name": NODE}, "status": {"capacity": {"cpu": "4"}}}
         if path == f"/api/v1/nodes/{NODE}/proxy/stats/summary":
             return 200, self.summary
+
         kind, _, name = path.removeprefix(f"{CORE}/").partition("/")
         found = {"configmaps": self.config_maps, "persistentvolumeclaims": self.claims}.get(kind, {}).get(name)
         return MISSING if found is None else (200, found)

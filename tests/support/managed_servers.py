@@ -226,6 +226,7 @@ def _start_kafka(
     operator, controller = (f"{_LOOPBACK}:{find_free_port()}" for _ in range(2))
     keys = folder / "keys.json"
     keys.write_text(tokens.encode_keys())
+
     properties = _PROPERTIES.format(
         address=f"{host}:{port}",
         operator=operator,
@@ -243,12 +244,15 @@ def _start_kafka(
         properties += f"ssl.keystore.type=PEM\nssl.keystore.location={folder}/broker.pem\n"
     file = folder / "server.properties"
     file.write_text(properties)
+
     classes = f"{fetch_jars()}/*:{folder}"
     source = Path(__file__).with_name("TopicPolicy.java")
     subprocess.run([find_program("javac"), "-proc:none", "-cp", classes, "-d", folder, source], check=True)
+
     java = [*_JAVA, f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys.as_uri()}", "-cp", classes]
     storage = ["kafka.tools.StorageTool", "format", "--standalone", "-t", "M" * 21 + "A", "-c", str(file)]
     subprocess.run([*java, *storage], check=True, capture_output=True)
+
     process = _start(stack, folder, [*java, "kafka.Kafka", str(file)])
     process.wait_until(lambda: is_port_open(host, port), _START_S)
     return f"{host}:{port}", operator
@@ -258,12 +262,21 @@ def _start_redis(stack: ExitStack, folder: Path, host: str, password: str, maste
     folder.mkdir(parents=True)
     port = find_free_port(host)
     lines = [
-        *(f"bind {host}", f"port {port}", f"dir {folder}", f"requirepass {password}", f"masterauth {password}"),
-        *("appendonly no", 'save ""', 'rename-command CONFIG ""', "maxmemory-policy volatile-lru"),
+        f"bind {host}",
+        f"port {port}",
+        f"dir {folder}",
+        f"requirepass {password}",
+        f"masterauth {password}",
+        "appendonly no",
+        'save ""',
+        'rename-command CONFIG ""',
+        "maxmemory-policy volatile-lru",
         "repl-diskless-sync-delay 0",
-        *([f"replicaof {master.replace(':', ' ')}"] if master else []),
     ]
+    if master:
+        lines.append(f"replicaof {master.replace(':', ' ')}")
     (folder / "redis.conf").write_text("\n".join([*lines, ""]))
+
     process = _start(stack, folder, [find_program("redis-server"), str(folder / "redis.conf")])
     process.wait_until(lambda: is_port_open(host, port), _START_S)
     if master:

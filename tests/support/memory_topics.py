@@ -56,7 +56,8 @@ class MemoryBroker:
     def open(self, name: str, partitions: int = 1) -> MemoryTopic:
         """Return a new handle for a topic, which is created if necessary.
 
-        **Raises** UsageError if it exists with another number of partitions.
+        Raises:
+            UsageError: If it exists with another number of partitions.
         """
         with self._lock:
             log = self._logs.setdefault(name, _Log(partitions, threading.Condition(self._lock)))
@@ -149,7 +150,7 @@ class MemoryTopic:
         return []
 
     def seek(self, positions: Mapping[int, int]) -> None:
-        """Continue reading at these offsets. **Raises** DataError for a partition that does not exist."""
+        """Continue reading at these offsets, or raise DataError for a partition that does not exist."""
         for number, offset in positions.items():
             if not 0 <= number < self.partitions or offset < 0:
                 raise DataError(
@@ -160,7 +161,7 @@ class MemoryTopic:
         self._positions = [positions.get(number) for number in range(self.partitions)]
 
     def require_unchanged(self) -> None:
-        """Check that the topic was not deleted. **Raises** LogLostError."""
+        """Raise LogLostError if the topic was deleted."""
         if self._log.is_deleted:
             raise LogLostError(f"The topic {self._name} was deleted since this node opened it.")
 

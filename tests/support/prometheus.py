@@ -108,7 +108,7 @@ class Prometheus:
         return {target["labels"]["instance"]: target["health"] for target in active}
 
     def wait_until_read(self, instance: str) -> None:
-        """Wait until an instance's metrics were read at the address that was told last."""
+        """Wait until an instance's metrics were read at its newest address."""
         until_s = time.monotonic() + START_S
         while self.read_targets().get(instance) != "up":
             assert time.monotonic() < until_s, f"{instance} is not read"
@@ -141,9 +141,11 @@ def running_prometheus(
     config = {"global": times, "rule_files": [str(path) for path in rules], "scrape_configs": jobs}
     directory.mkdir()
     (directory / "prometheus.yml").write_text(yaml.safe_dump(config))
+
     server = Prometheus(f"{HOST}:{port}", directory, labels)
     for job, addresses in targets.items():
         server.set_targets(job, {address: address for address in addresses})
+
     process = DetachedProcess("Prometheus", directory / "pid", directory / "log")
     process.start(
         [

@@ -1,4 +1,4 @@
-"""A network that a test breaks: everything that a service says to a server goes through here."""
+"""A network that a test breaks: everything that a service sends to a server goes through here."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _PIECE_BYTES = 65_536
 
 
 class Proxy:
-    """Forwards TCP to ``target``; while it is cut, it swallows what both sides say, and nobody is told.
+    """Forwards TCP to ``target``; while it is cut, it silently drops what both sides send.
 
     Kafka's requests stand behind their length in four bytes: ``framed`` forwards or swallows each of them whole.
     Otherwise what arrives together is taken for one.
@@ -49,7 +49,7 @@ class Proxy:
             self._pattern, self._goes_through = pattern, through
 
     def heal(self) -> None:
-        """Forward again. Connections that have lost something end: their peers have to begin anew."""
+        """Forward again. Connections that have lost something end: their peers have to reconnect."""
         with self._lock:
             was_cut, self._is_cut, self._pattern = self._is_cut, False, None
             lost, self._sockets = (self._sockets, set()) if was_cut else (set(), self._sockets)
@@ -97,7 +97,7 @@ class Proxy:
             while data := server.recv(_PIECE_BYTES):
                 if not self._is_cut:
                     client.sendall(data)
-        if not self._is_cut:  # through a cut nobody learns that the other side has ended
+        if not self._is_cut:  # through a cut, the client must not learn that the server has closed
             self._drop(client, server)
 
     def _lets_through(self, request: bytes) -> bool:

@@ -80,7 +80,7 @@ class SecureKafka:
         )
 
     def build_tls_settings(self, tls: TlsSettings | None) -> KafkaSettings:
-        """How whoever a certificate names comes in; None shows none."""
+        """The settings of a client that logs in with this certificate. With None, it shows no certificate."""
         return KafkaSettings(
             self.tls_address,
             connect_timeout_s=4.0,
@@ -101,7 +101,7 @@ class SecureKafka:
     def allow(self, chain: str, users: Mapping[str, Sequence[str]]) -> None:
         """Give the users of each role what the sample script gives them."""
         rules = [rule for command in record_script(chain, users) for rule in read_rules(command)]
-        assert rules, "the script gives nobody any rights"
+        assert rules, "the script gives no user any rights"
         with self.open_admin() as admin:
             assert not admin.create_acls(rules)["failed"]
 
@@ -165,6 +165,7 @@ def read_rules(command: Sequence[str]) -> list[ACL]:
     """What a command ``kafka-acls.sh --add`` makes; nothing for another program's."""
     if command[0] != "kafka-acls.sh":
         return []
+
     actual: dict[str, list[str]] = {}
     rest = iter(command[1:])
     for flag in rest:
@@ -172,18 +173,14 @@ def read_rules(command: Sequence[str]) -> list[ACL]:
     assert set(actual) - {"--topic", "--cluster", "--resource-pattern-type"} == {
         "--bootstrap-server", "--command-config", "--add", "--operation", "--allow-principal",
     }  # fmt: skip
+
     pattern = ACLResourcePatternType[actual.get("--resource-pattern-type", ["literal"])[0].upper()]
     resources = [ResourcePattern(ResourceType.TOPIC, topic, pattern) for topic in actual.get("--topic", [])]
     resources += [ResourcePattern(ResourceType.CLUSTER, "kafka-cluster") for _ in actual.get("--cluster", [])]
+
     names = {operation.name.replace("_", "").lower(): operation for operation in ACLOperation}
     return [
-        ACL(
-            principal,
-            "*",
-            names[operation.lower()],
-            ACLPermissionType.ALLOW,
-            resource,
-        )
+        ACL(principal, "*", names[operation.lower()], ACLPermissionType.ALLOW, resource)
         for resource in resources
         for operation in actual["--operation"]
         for principal in actual["--allow-principal"]

@@ -56,13 +56,11 @@ def start_secure_redis(directory: Path, ca: Path) -> SecureRedis:
     (directory / "users.acl").write_text(rules)
     tls, port = build_tls(ca, "redis"), find_free_port()
     server = SecureRedis(port, DetachedProcess("Redis", directory / "pid", directory / "log"), passwords)
-    server.process.start(
-        [
-            *(program, "--bind", "127.0.0.1", "--port", "0", "--tls-port", str(port), "--tls-auth-clients", "yes"),
-            *("--tls-cert-file", str(tls.certificate), "--tls-key-file", str(tls.key), "--tls-ca-cert-file", str(ca)),
-            *("--aclfile", str(directory / "users.acl"), "--dir", str(directory), "--appendonly", "yes", "--save", ""),
-        ]
-    )
+
+    network = ["--bind", "127.0.0.1", "--port", "0", "--tls-port", str(port), "--tls-auth-clients", "yes"]
+    files = ["--tls-cert-file", str(tls.certificate), "--tls-key-file", str(tls.key), "--tls-ca-cert-file", str(ca)]
+    storage = ["--aclfile", str(directory / "users.acl"), "--dir", str(directory), "--appendonly", "yes", "--save", ""]
+    server.process.start([program, *network, *files, *storage])
     admin = server.connect("admin", build_tls(ca, "redis-admin"))
 
     def is_ready() -> bool:

@@ -26,7 +26,7 @@ def load_site_chart() -> Any:
 
 
 def render_site_files(release: str = "south", **values: Any) -> dict[str, str]:
-    """Return what each template becomes. **Raises** HelmError for values that are refused."""
+    """Return what each template becomes, or raise HelmError for values that are refused."""
     files = load_site_chart().render(VALUES | values, name=release, namespace="flobc")
     return {path.rpartition("/")[2]: text for path, text in files.items()}
 

@@ -16,7 +16,7 @@ PATIENCE_S = 60.0
 
 
 def read_entries(topic: Topic, count: int) -> list[Entry]:
-    """The next ``count`` records, or those that came before patience ended."""
+    """The next ``count`` records, or those that arrive within ``PATIENCE_S``."""
     actual: list[Entry] = []
     until_s = time.monotonic() + PATIENCE_S
     while len(actual) < count and time.monotonic() < until_s:
@@ -31,12 +31,12 @@ def append_all(topic: Topic, records: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def append_one(topic: Topic, value: bytes) -> None:
-    """Append a record and wait until it is acknowledged, or raise what it came to."""
+    """Append a record and wait until it is acknowledged, or raise its error."""
     topic.append(b"key", value).result(PATIENCE_S)
 
 
 def keep_trying(action: Callable[[], Result]) -> Result:
-    """Do it again while it fails for the moment."""
+    """Retry an action while it raises TransientError."""
     until_s = time.monotonic() + PATIENCE_S
     while True:
         try:

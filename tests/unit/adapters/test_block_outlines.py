@@ -82,10 +82,10 @@ def test_honest_blocks_pass_whatever_they_hold_and_cut_ones_never() -> None:
     block = chain.blocks.get(1)
     assert block is not None
     bare = replace(block, header=replace(block.header, loss=None, metric=None), certificate=())
-    told = replace(block, body=replace(block.body, evidence=(Evidence(bytes(200), bytes(300)),)))
-    for honest in (block, bare, told, replace(block, body=EMPTY_BODY), *list_simulation_blocks()):
+    with_evidence = replace(block, body=replace(block.body, evidence=(Evidence(bytes(200), bytes(300)),)))
+    for honest in (block, bare, with_evidence, replace(block, body=EMPTY_BODY), *list_simulation_blocks()):
         require_block_layout(encode(honest))
-    data = encode(told)
+    data = encode(with_evidence)
     for end in range(0, len(data) - 500, 97):
         with pytest.raises(DataError):
             require_block_layout(data[:end])

@@ -16,8 +16,8 @@ def get_beside(path: Path) -> Path:
     return path.with_name(f".{path.name}.{os.getpid()}.{threading.get_ident()}.part")
 
 
-def test_a_link_left_beside_is_not_followed(tmp_path: Path) -> None:
-    """In a folder that others may write to, the name beside can be guessed."""
+def test_a_link_with_the_temporary_name_is_not_followed(tmp_path: Path) -> None:
+    """In a folder that others may write to, the temporary name can be guessed."""
     path, treasure = tmp_path / "out", tmp_path / "treasure"
     treasure.write_bytes(b"mine")
     get_beside(path).symlink_to(treasure)
@@ -26,7 +26,7 @@ def test_a_link_left_beside_is_not_followed(tmp_path: Path) -> None:
     assert not path.is_symlink()
 
 
-def test_what_a_crash_left_beside_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_a_temporary_file_left_by_a_crash_does_not_block_a_write(tmp_path: Path) -> None:
     path = tmp_path / "out"
     get_beside(path).write_bytes(b"half")
     write_atomically(path, [b"wh", b"ole"])
@@ -34,7 +34,7 @@ def test_what_a_crash_left_beside_is_in_nobodys_way(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_failure_leaves_the_old_file_and_nothing_beside(tmp_path: Path) -> None:
+def test_a_failure_leaves_the_old_file_and_no_temporary_one(tmp_path: Path) -> None:
     path = tmp_path / "out"
     path.write_bytes(b"old")
 

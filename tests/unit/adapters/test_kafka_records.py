@@ -25,7 +25,7 @@ Headers = Sequence[tuple[str, bytes | None]]
 
 
 def build_batch(headers: Headers, *, is_spoilt: bool = False, count: int = 3) -> bytes:
-    """Some records, each second one with headers; are they spoilt, a name is no UTF-8. The checksum is right."""
+    """Some records, every second one with headers. If spoilt, a name is not UTF-8. The checksum is right."""
     builder = DefaultRecordBatchBuilder(
         magic=2,
         compression_type=0,
@@ -70,8 +70,8 @@ def test_headers_that_name_a_trace_are_kept_in_their_order() -> None:
 
 
 @pytest.mark.parametrize("headers", [[("", b"")] * 200_000, [(HEADER, b"x")] * 50_000], ids=["nameless", "traces"])
-def test_of_many_headers_few_are_looked_at(headers: list[tuple[str, bytes]]) -> None:
-    """A megabyte holds half a million of them, and anybody who may write may send as many such records as he likes."""
+def test_only_the_first_few_headers_are_read(headers: list[tuple[str, bytes]]) -> None:
+    """A megabyte holds half a million of them, and any writer can send any number of such records."""
     raw = build_batch(headers)
     tracemalloc.start()
     try:
@@ -85,7 +85,7 @@ def test_of_many_headers_few_are_looked_at(headers: list[tuple[str, bytes]]) -> 
 
 
 @given(st.integers(0, 60), st.integers(0, 255))
-def test_a_spoilt_record_is_refused_or_read_and_nothing_else(at: int, byte: int) -> None:
+def test_a_corrupt_record_is_refused_or_read_and_nothing_else(at: int, byte: int) -> None:
     """The records' own bytes, after a batch's 61 of header; a broker's checksum does not protect from its writer."""
     raw = bytearray(build_batch([("K", b"v")]))
     raw[61 + at % (len(raw) - 61)] = byte

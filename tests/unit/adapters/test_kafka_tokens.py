@@ -59,7 +59,7 @@ def test_a_refusal_counts_only_when_the_last_token_has_expired(server: TokenServ
         provider.get_token()
 
 
-def test_an_endpoint_that_is_away_is_tried_again() -> None:
+def test_an_unreachable_endpoint_is_a_transient_error() -> None:
     with pytest.raises(TransientError, match="does not answer"):
         fetch_token(TokenEndpoint(f"http://127.0.0.1:{find_free_port()}/token", CLIENT_ID, "secret"))
 

@@ -1,4 +1,4 @@
-"""What a topic in memory can do that tests need and Kafka does by itself: be away, and forget."""
+"""A topic in memory simulates what happens to Kafka by itself: outages, and the deletion of old records."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.memory_topics import MemoryBroker, MemoryTopic
 @pytest.mark.parametrize(
     "action", [lambda topic: topic.append(b"key", b"lost"), lambda topic: topic.read(5), lambda topic: topic.ends()]
 )
-def test_what_is_done_while_it_is_away_fails_and_nothing_is_lost(action: Callable[[MemoryTopic], object]) -> None:
+def test_calls_fail_during_an_outage_and_nothing_is_lost(action: Callable[[MemoryTopic], object]) -> None:
     broker = MemoryBroker()
     topic = broker.open("t")
     topic.append(b"key", b"before")
@@ -26,7 +26,7 @@ def test_what_is_done_while_it_is_away_fails_and_nothing_is_lost(action: Callabl
     assert [entry.value for entry in topic.read(0)] == [b"before", b"after"]
 
 
-def test_who_waits_for_records_hears_that_it_is_away() -> None:
+def test_an_outage_wakes_a_waiting_reader() -> None:
     broker = MemoryBroker()
     topic = broker.open("t")
     with ThreadPoolExecutor(1) as executor:

@@ -30,7 +30,7 @@ def test_jobs_are_timed_and_their_failures_counted() -> None:
 
 
 def test_a_gauge_is_shown_from_its_first_value_on() -> None:
-    """A service without Redis must not look like one whose Redis is away; counters begin at 0."""
+    """A service without Redis must not look like one whose Redis is down; counters begin at 0."""
     metrics = Metrics()
     assert ("flobc_redis_up", ()) not in scrape(metrics)
     assert scrape(metrics)["flobc_redis_errors_total", ()] == 0
@@ -54,7 +54,7 @@ def test_the_readiness_path_follows_its_metric() -> None:
 
 
 @pytest.mark.parametrize("address", ["nonsense", "127.0.0.1:99999", "127.0.0.1:-1"])
-def test_an_address_that_cannot_be_is_refused(address: str) -> None:
+def test_an_invalid_address_is_refused(address: str) -> None:
     with pytest.raises(UsageError, match="choose another"):
         Metrics().serve(address)
 

@@ -1,4 +1,4 @@
-"""Dropped files are written over, and nobody ever reads another file's bytes."""
+"""Dropped files are overwritten, and no reader ever sees another file's bytes."""
 
 import os
 import threading
@@ -44,7 +44,7 @@ def test_a_small_file_is_deleted_and_takes_no_large_one(tmp_path: Path, monkeypa
     assert [path.stat().st_size for path in tmp_path.iterdir()] == [SIZE]
 
 
-def test_what_somebody_reads_is_not_written_over(tmp_path: Path) -> None:
+def test_a_file_with_a_reader_is_not_overwritten(tmp_path: Path) -> None:
     files, others = RecycledFiles(tmp_path), RecycledFiles(tmp_path)
     files.write(tmp_path / "a", [b"first"])
     file = others.open(tmp_path / "a")
@@ -56,7 +56,7 @@ def test_what_somebody_reads_is_not_written_over(tmp_path: Path) -> None:
     assert files.read(tmp_path / "b", SIZE) == b"other"
 
 
-def test_only_so_many_dropped_files_are_kept(tmp_path: Path) -> None:
+def test_the_number_of_dropped_files_is_bounded(tmp_path: Path) -> None:
     files = RecycledFiles(tmp_path)
     for number in range(SLOTS + 5):
         files.write(tmp_path / str(number), [b"x"])

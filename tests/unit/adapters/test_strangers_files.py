@@ -38,7 +38,7 @@ READERS: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_a_pipe_keeps_nobody_waiting(tmp_path: Path, name: str) -> None:
+def test_a_pipe_does_not_block_its_reader(tmp_path: Path, name: str) -> None:
     os.mkfifo(tmp_path / name)
     with pytest.raises(DataError, match="not a regular file"):
         READERS[name](tmp_path)

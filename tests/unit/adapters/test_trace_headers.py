@@ -1,4 +1,4 @@
-"""Where work belongs, as strangers may say it: what is a place in a trace is taken, all else is ignored."""
+"""Trace headers come from untrusted writers: a valid traceparent is read, and all else is ignored."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ WRONG = [
 ]
 
 
-def test_a_place_is_read_and_its_version_is_not_looked_at() -> None:
+def test_a_traceparent_is_read_whatever_its_version() -> None:
     assert read_traceparent(GOOD) == TRACE
     assert read_traceparent(b"cc" + GOOD[2:]) == TRACE
     assert (get_trace_id(TRACE), get_span_id(TRACE)) == ("a" * 32, "b" * 16)
@@ -41,12 +41,12 @@ def test_a_place_is_read_and_its_version_is_not_looked_at() -> None:
 
 
 @pytest.mark.parametrize("value", WRONG, ids=range(len(WRONG)))
-def test_what_is_no_place_is_ignored(value: object) -> None:
+def test_an_invalid_traceparent_is_ignored(value: object) -> None:
     assert read_traceparent(value) == ""
 
 
 @given(st.integers(0, len(GOOD)), st.integers(0, 2), st.binary(max_size=2))
-def test_whatever_is_read_it_is_a_place_or_nothing(start: int, left_out: int, put_in: bytes) -> None:
+def test_any_value_is_read_as_a_traceparent_or_as_nothing(start: int, left_out: int, put_in: bytes) -> None:
     trace = read_traceparent(GOOD[:start] + put_in + GOOD[start + left_out :])
     assert trace == "" or (len(trace) == 55 and int(get_trace_id(trace), 16) and int(get_span_id(trace), 16))
 

@@ -50,7 +50,7 @@ def test_each_alert_is_tried_both_ways() -> None:
     assert tried == {name: {True, False} for name in load_alerts()}
 
 
-def test_rules_ask_for_nothing_that_nobody_counts() -> None:
+def test_rules_use_only_exported_metrics() -> None:
     recorded = {rule["record"] for rule in load_rules() if "record" in rule}
     for rule in load_rules():
         assert not find_unknown_names(rule["expr"], recorded), rule
@@ -78,7 +78,7 @@ def list_commands() -> list[str]:
 
 
 @pytest.mark.parametrize("command", list_commands())
-def test_the_commands_of_runbooks_are_there(command: str) -> None:
+def test_the_commands_of_runbooks_exist(command: str) -> None:
     words = [PLACEHOLDERS.get(word, word) for word in shlex.split(command)[1:]]
     parse(words)  # raises what the user would be told
 

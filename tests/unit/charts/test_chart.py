@@ -103,7 +103,7 @@ def test_names_in_the_values_may_look_like_numbers() -> None:
 
 @every_example
 def test_every_pod_is_restricted(example: str) -> None:
-    """The rules of the "restricted" Pod Security standard, and a root file system that nobody writes to."""
+    """The rules of the "restricted" Pod Security standard, and a read-only root file system."""
     for name, _, pod in list_pods(render_example(example)):
         assert pod["securityContext"]["runAsNonRoot"] is True, name
         assert pod["securityContext"]["runAsUser"] > 0, name
@@ -140,7 +140,7 @@ def test_values_can_give_every_container_the_limit_that_a_quota_asks_for() -> No
 
 
 @every_example
-def test_every_pod_says_what_it_takes_of_its_machine(example: str) -> None:
+def test_every_pod_declares_its_resources(example: str) -> None:
     for name, _, pod in list_pods(render_example(example)):
         for container in list_containers(pod):
             resources = container["resources"]
@@ -286,7 +286,7 @@ def test_equal_pods_go_to_different_nodes(example: str) -> None:
 
 
 @every_example
-def test_each_service_is_told_exactly_what_its_settings_ask_for(example: str) -> None:
+def test_each_service_gets_exactly_the_variables_of_its_settings(example: str) -> None:
 
     kinds: dict[str, Any] = {"trainer": TrainerSettings, "validator": ValidatorSettings, "ledger": LedgerSettings}
     kinds |= {"explorer": ExplorerSettings}

@@ -47,7 +47,7 @@ def test_what_is_committed_is_what_is_generated() -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def test_there_are_the_dashboards_that_the_manual_names() -> None:
+def test_the_dashboards_that_the_manual_names_exist() -> None:
     assert {path.stem.removeprefix("flobc-") for path in DASHBOARDS} == {
         "training",
         "chain",

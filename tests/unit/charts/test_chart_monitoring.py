@@ -57,12 +57,14 @@ def test_the_bundled_prometheus_names_every_service_by_its_pod(tmp_path: Path) -
     assert job.pop("kubernetes_sd_configs") == [
         {"role": "pod", "namespaces": {"names": ["prod"]}, "selectors": [{"role": "pod", "label": selector}]}
     ]
+
     # Debian's Prometheus cannot ask Kubernetes, so it reads the same from a file.
     (tmp_path / "pods.json").write_text(json.dumps(discover(items)))
     job["file_sd_configs"] = [{"files": [str(tmp_path / "pods.json")]}]
     path = tmp_path / "prometheus.yml"
     path.write_text(yaml.safe_dump(config | {"rule_files": []}))
     text = run_promtool("check", "service-discovery", "--timeout=2s", str(path), job["job_name"])
+
     targets = [target["labels"] for target in json.loads(text) if target["labels"]]
     assert {(target["job"], target["instance"]) for target in targets} == {
         ("trainer", "r1-flobc-trainer-0"),
@@ -108,7 +110,7 @@ def test_the_notes_say_how_to_open_grafana_and_prometheus() -> None:
 
 
 def test_the_bundled_redis_tells_its_limit_to_dashboards_and_alerts(tmp_path: Path) -> None:
-    """Without a limit, nobody can say when it is full."""
+    """Without a limit, no alert can tell when it is full."""
     if shutil.which("redis-server") is None:  # the chart's command names it, so Valkey is no substitute
         pytest.skip(describe_missing("redis-server"))
     port = find_free_port("127.0.0.1")

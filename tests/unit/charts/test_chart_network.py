@@ -1,4 +1,4 @@
-"""Who may speak to whom: rebuilt from the rendered policies and compared with who has to."""
+"""The connections that the rendered policies allow, compared with those that the pods need."""
 
 import pytest
 
@@ -55,7 +55,7 @@ def list_flows(items: list[Item], direction: str) -> set[tuple[str, str, int]]:
 
 
 def list_outside(items: list[Item], role: str) -> set[int]:
-    """Return the ports at which a role may ask anybody."""
+    """Return the ports at which a role may connect to any address."""
     (policy,) = [policy for policy in list_policies(items) if get_role(policy["podSelector"]) == role]
     return {port["port"] for rule in policy["egress"] or [] if "to" not in rule for port in rule["ports"]}
 
@@ -108,7 +108,7 @@ def test_what_is_outside_is_reached_at_its_ports_alone() -> None:
     assert list_outside(render_example("explorer"), "explorer") == {53, 7000, 7443}
 
 
-def test_a_collector_of_spans_is_reached_by_who_has_any() -> None:
+def test_only_services_with_spans_reach_the_collector() -> None:
     items = render({"tracing": {"endpoint": "http://collector.monitoring:4317"}})
     for role in ("trainer", "validator", "ledger"):
         assert list_outside(items, role) == {53, 4317}
@@ -124,7 +124,7 @@ def test_the_archive_s_store_is_reached_at_its_port() -> None:
     assert list_outside(render({"archive": amazon}), "archive") == {53, 443, 80}
 
 
-def test_nobody_in_the_default_leaves_the_release_but_for_names_and_kubernetes() -> None:
+def test_default_egress_leaves_the_release_only_for_dns_and_kubernetes() -> None:
     items = render_example("default")
     assert list_outside(items, "genesis") == {53, 443, 6443}
     for role in ("trainer", "validator", "ledger", "explorer", "kafka", "test"):
@@ -155,7 +155,7 @@ def test_the_genesis_job_has_its_policy_before_it_starts() -> None:
     assert int(policy["helm.sh/hook-weight"]) < int(job["helm.sh/hook-weight"])
 
 
-def test_names_are_asked_for_at_the_ports_of_the_cluster() -> None:
+def test_dns_is_allowed_at_the_ports_of_the_cluster() -> None:
     assert list_outside(render({"networkPolicy": {"dnsPorts": [53, 5353]}}), "trainer") == {53, 5353}
 
 

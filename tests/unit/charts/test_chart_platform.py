@@ -264,13 +264,13 @@ def test_only_the_certificate_of_a_ca_is_mounted_from_its_secret() -> None:
 
 
 @pytest.mark.parametrize("role", ["trainer", "validator", "ledger", "approve", "test-servers"])
-def test_whoever_uses_a_managed_kafka_has_its_settings_and_reaches_its_token_endpoint(role: str) -> None:
+def test_clients_of_a_managed_kafka_have_its_settings_and_reach_its_token_endpoint(role: str) -> None:
     items = render_example("platform")
-    told = get_environment(get_pod(items, f"r1-flobc-{role}"))
-    assert told["FLOBC_KAFKA_TOPIC_PREFIX"] == "research."
-    assert told["FLOBC_KAFKA_TOKEN_URL"] == "https://login.example.org/oauth2/token"
-    assert told["FLOBC_KAFKA_SASL_EXTENSIONS"] == "identityPoolId=pool-1,logicalCluster=lkc-1"
-    assert not {"FLOBC_KAFKA_CA", "FLOBC_REDIS_CA"} & told.keys(), "the system's CAs"
+    environment = get_environment(get_pod(items, f"r1-flobc-{role}"))
+    assert environment["FLOBC_KAFKA_TOPIC_PREFIX"] == "research."
+    assert environment["FLOBC_KAFKA_TOKEN_URL"] == "https://login.example.org/oauth2/token"
+    assert environment["FLOBC_KAFKA_SASL_EXTENSIONS"] == "identityPoolId=pool-1,logicalCluster=lkc-1"
+    assert not {"FLOBC_KAFKA_CA", "FLOBC_REDIS_CA"} & environment.keys(), "the system's CAs"
     policy = {"approve": "reconfiguration", "test-servers": "test"}.get(role, role)
     rules = find(items, "NetworkPolicy", f"r1-flobc-{policy}")["spec"]["egress"]
     assert any([port["port"] for port in rule["ports"]] == [9092, 443] for rule in rules if "to" not in rule)
@@ -280,12 +280,15 @@ def test_the_token_of_a_service_account_replaces_all_secrets() -> None:
     external = {"address": "kafka:9093", "security": "sasl_ssl", "saslMechanism": "OAUTHBEARER"}
     items = render({"kafka": {"mode": "external", "external": external | {"oauth": {"audience": "kafka"}}}})
     pod = get_pod(items, "r1-flobc-ledger")
-    told = get_environment(pod)
-    assert not {"FLOBC_KAFKA_USER", "FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_CA"} & told.keys()
+    environment = get_environment(pod)
+    assert not {"FLOBC_KAFKA_USER", "FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_CA"} & environment.keys()
     (volume,) = [volume for volume in pod["volumes"] if volume["name"].startswith("secret-")]
     (mount,) = [mount for mount in pod["containers"][0]["volumeMounts"] if mount["name"] == volume["name"]]
     token = volume["projected"]["sources"][0]["serviceAccountToken"]
-    assert (token["audience"], f"{mount['mountPath']}/{token['path']}") == ("kafka", told["FLOBC_KAFKA_TOKEN_FILE"])
+    assert (token["audience"], f"{mount['mountPath']}/{token['path']}") == (
+        "kafka",
+        environment["FLOBC_KAFKA_TOKEN_FILE"],
+    )
 
 
 def test_the_token_endpoint_may_have_a_ca_of_its_own() -> None:
@@ -324,11 +327,9 @@ def list_needs(job: Item) -> set[tuple[str, str]]:
     """What must exist before the pod of a Job can start and connect, as kind and name."""
     pod = job["spec"]["template"]["spec"]
     account = pod["serviceAccountName"]
-    kinds = (
-        "ServiceAccount",
-        "NetworkPolicy",
-        *(("Role", "RoleBinding") if pod["automountServiceAccountToken"] else ()),
-    )
+    kinds = ["ServiceAccount", "NetworkPolicy"]
+    if pod["automountServiceAccountToken"]:
+        kinds += ["Role", "RoleBinding"]
     needs = {(kind, account) for kind in kinds}
     for volume in pod["volumes"]:
         if "secret" in volume and not volume["secret"].get("optional"):

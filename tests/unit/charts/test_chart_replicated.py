@@ -59,11 +59,11 @@ def test_every_shipped_broker_lets_the_system_choose_its_socket_buffers() -> Non
 
 
 def test_ledgers_get_an_address_with_all_sentinels() -> None:
-    told = get_environment(get_pod(render_example("replicated"), "r1-flobc-ledger"))
-    settings = RedisSettings.from_url(told["FLOBC_REDIS"], "chain")
+    environment = get_environment(get_pod(render_example("replicated"), "r1-flobc-ledger"))
+    settings = RedisSettings.from_url(environment["FLOBC_REDIS"], "chain")
     assert settings.sentinels == tuple((f"sentinel-{index}.redis", 26379) for index in range(3))
     assert settings.master == "flobc"
-    assert told["FLOBC_REDIS_SENTINEL_PASSWORD_FILE"] == "/secrets/redis/sentinel-password"
+    assert environment["FLOBC_REDIS_SENTINEL_PASSWORD_FILE"] == "/secrets/redis/sentinel-password"
 
 
 def forbid_unknown_keys(schema: Any) -> Any:
@@ -96,7 +96,7 @@ def test_the_strimzi_values_lead_to_its_listener_which_admits_the_pods() -> None
     name = STRIMZI["Kafka"]["metadata"]["name"]
     assert STRIMZI["KafkaNodePool"]["metadata"]["labels"]["strimzi.io/cluster"] == name
     (listener,) = STRIMZI["Kafka"]["spec"]["kafka"]["listeners"]
-    told = get_environment(get_pod(items, "r1-flobc-validator"))
-    assert told["FLOBC_KAFKA"] == f"{name}-kafka-bootstrap:{listener['port']}"
+    environment = get_environment(get_pod(items, "r1-flobc-validator"))
+    assert environment["FLOBC_KAFKA"] == f"{name}-kafka-bootstrap:{listener['port']}"
     (peer,) = listener["networkPolicyPeers"]
     assert all(peer["podSelector"]["matchLabels"].items() <= labels.items() for _, labels, _ in list_pods(items))

@@ -50,17 +50,18 @@ def api() -> Iterator[Api]:
 
 @pytest.fixture(scope="module")
 def published() -> Iterator[Api]:
-    """An API to which a Job published a chain, which broke off before the end, and then another Job."""
+    """An API to which one Job published a part of a chain before it failed, and a second Job the rest."""
     with serve_api() as served:
         served.refuses = {NAMES["CHAIN"]}
         broken = publish(served)
         assert broken.returncode == 1
         assert "tries again" in broken.stderr
-        served.half = dict(served.objects)
+        served.after_failure = dict(served.objects)
+
         served.refuses = set()
         done = publish(served)
         assert done.returncode == 0, done.stderr
-        served.said = "".join((broken.stdout, broken.stderr, done.stdout, done.stderr))
+        served.output = "".join((broken.stdout, broken.stderr, done.stdout, done.stderr))
         yield served
 
 
@@ -69,15 +70,15 @@ def publish(api: Api, *arguments: str, **variables: str) -> subprocess.Completed
     return run_job(api, "publish-genesis", *(arguments or ARGUMENTS), **variables)
 
 
-def test_a_job_that_broke_off_goes_on_with_the_same_keys(published: Api) -> None:
+def test_an_interrupted_job_continues_with_the_same_keys(published: Api) -> None:
     secrets = {kind: published.get_entries("secrets", NAMES[kind]) for kind in NAMES if kind != "CHAIN"}
     assert sorted(secrets["VALIDATOR_KEYS"]) == [f"validator-{index}" for index in range(4)]
     assert sorted(secrets["TRAINER_KEYS"]) == ["trainer-0"]
-    assert len(published.half) == len(NAMES) - 1
-    assert {path: published.objects[path] for path in published.half} == published.half
+    assert len(published.after_failure) == len(NAMES) - 1
+    assert {path: published.objects[path] for path in published.after_failure} == published.after_failure
 
 
-def test_what_is_stored_is_kept_and_never_said(published: Api) -> None:
+def test_stored_keys_outlive_the_release_and_are_never_printed(published: Api) -> None:
     mutable = [item["metadata"]["name"] for item in published.objects.values() if not item["immutable"]]
     assert mutable == [NAMES["VALIDATOR_KEYS"]], "an upgrade adds keys"
     assert {item["metadata"]["labels"]["example.org/owner"] for item in published.objects.values()} == {"research"}
@@ -85,10 +86,10 @@ def test_what_is_stored_is_kept_and_never_said(published: Api) -> None:
     assert kept == ["keep"] * len(NAMES)
     for kind in ("VALIDATOR_KEYS", "TRAINER_KEYS", "OPERATOR_KEY"):
         for key in published.get_entries("secrets", NAMES[kind]).values():
-            assert key.decode().strip().rpartition(":")[2] not in published.said
+            assert key.decode().strip().rpartition(":")[2] not in published.output
 
 
-def test_a_chain_that_is_there_is_left_as_it_is(published: Api) -> None:
+def test_an_existing_chain_is_left_unchanged(published: Api) -> None:
     before = dict(published.objects)
     assert publish(published).returncode == 0
     more = ["7" if item == "4" else item for item in ARGUMENTS]
@@ -174,7 +175,7 @@ def test_a_pod_of_several_trainers_has_a_key_for_each(tmp_path: Path) -> None:
     assert keys["trainer-7"] != keys["trainer-8"]
 
 
-def test_keys_that_somebody_brings_are_the_chain_s(api: Api, tmp_path: Path) -> None:
+def test_the_chain_uses_the_keys_that_an_operator_provides(api: Api, tmp_path: Path) -> None:
     keys = {}
     for index in range(4):
         create_key_file(tmp_path / str(index))

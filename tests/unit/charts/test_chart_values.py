@@ -278,20 +278,24 @@ def test_rules_and_dashboards_come_from_files(tmp_path: Path) -> None:
     (tmp_path / "flobc" / "files" / "rules" / "stalled.yaml").write_text("groups: [{name: stalled, rules: []}]\n")
     (tmp_path / "flobc" / "files" / "dashboards").mkdir(exist_ok=True)
     (tmp_path / "flobc" / "files" / "dashboards" / "round.json").write_text('{"title": "{{round}}"}\n')
+
     enabled = {"enabled": True}
     values = {"monitoring": {"rules": enabled, "dashboards": enabled, "bundled": enabled}}
     with helm.Chart.load(str(tmp_path / "flobc")) as chart:
         files = chart.render(values, name="r1", namespace="prod")
     texts = [files[f"flobc/templates/{name}.yaml"] for name in ("monitoring", "prometheus", "grafana")]
     items = [item for text in texts for item in yaml.safe_load_all(text) if item]
+
     assert find(items, "PrometheusRule", "r1-flobc-stalled")["spec"]["groups"][0]["name"] == "stalled"
     dashboard = find(items, "ConfigMap", "r1-flobc-dashboard-round")
     assert json.loads(dashboard["data"]["round.json"]) == {"title": "{{round}}"}
     assert dashboard["metadata"]["labels"]["grafana_dashboard"] == "1"
+
     (volume,) = [volume for volume in get_pod(items, "r1-flobc-grafana")["volumes"] if volume["name"] == "boards"]
     maps = [find(items, "ConfigMap", source["configMap"]["name"]) for source in volume["projected"]["sources"]]
     mounted = {name for each in maps for name in each["data"]}
     assert mounted == {"round.json", *(path.name for path in (CHART / "files" / "dashboards").iterdir())}
+
     rules = find(items, "ConfigMap", "r1-flobc-prometheus")["data"]["stalled.rules.yaml"]
     assert yaml.safe_load(rules)["groups"][0]["name"] == "stalled"
     old, new = (find(each, "Deployment", "r1-flobc-prometheus") for each in (render_example("everything"), items))
@@ -384,9 +388,12 @@ def test_the_files_are_good_yaml() -> None:
 def test_spans_go_to_the_collector_that_is_named_and_nowhere_else() -> None:
     items = render({"tracing": {"endpoint": "http://collector.monitoring:4317", "sampleRatio": 0.25}})
     for role in ("trainer", "validator", "ledger"):
-        told = get_environment(get_pod(items, f"r1-flobc-{role}"))
-        assert told["OTEL_EXPORTER_OTLP_ENDPOINT"] == "http://collector.monitoring:4317"
-        assert (told["OTEL_TRACES_SAMPLER"], told["OTEL_TRACES_SAMPLER_ARG"]) == ("parentbased_traceidratio", "0.25")
+        environment = get_environment(get_pod(items, f"r1-flobc-{role}"))
+        assert environment["OTEL_EXPORTER_OTLP_ENDPOINT"] == "http://collector.monitoring:4317"
+        assert (environment["OTEL_TRACES_SAMPLER"], environment["OTEL_TRACES_SAMPLER_ARG"]) == (
+            "parentbased_traceidratio",
+            "0.25",
+        )
         plain = get_environment(get_pod(render({}), f"r1-flobc-{role}"))
         assert not [name for name in plain if name.startswith("OTEL_")]
 

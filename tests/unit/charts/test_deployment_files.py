@@ -50,7 +50,7 @@ def test_skaffold_s_file_is_valid_under_every_profile() -> None:
         assert not errors, errors[0]
 
 
-def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() -> None:
+def test_skaffold_builds_what_the_chart_runs_and_sets_only_known_values() -> None:
     config = load_skaffold()
     assert {profile["name"] for profile in config["profiles"]} == {"kind", "dev"}
     roles = {name.removeprefix("flobc-") for name in (each["image"] for each in config["build"]["artifacts"])}
@@ -98,7 +98,7 @@ def test_what_operators_take_is_valid() -> None:
     jsonschema.validate(monitor, version["schema"]["openAPIV3Schema"])
 
 
-def test_the_makefile_names_files_that_are_there() -> None:
+def test_the_makefile_names_only_existing_files() -> None:
     text = (ROOT / "Makefile").read_text()
     targets = set(re.findall(r"^([a-z-]+):", text, re.MULTILINE))
     assert {"kind-up", "images", "up", "scale", "load", "down", "charts"} <= targets
@@ -146,6 +146,7 @@ def make(folder: Path, *targets: str, **variables: str) -> tuple[subprocess.Comp
 def test_one_command_leads_from_the_sources_to_a_running_chain(tmp_path: Path) -> None:
     done, calls = make(tmp_path, "kind-up", "up")
     assert done.returncode == 0, done.stderr
+
     steps = [
         "docker build",
         "kind create cluster",
@@ -156,14 +157,17 @@ def test_one_command_leads_from_the_sources_to_a_running_chain(tmp_path: Path) -
     ]
     places = [next(place for place, call in enumerate(calls) if call.startswith(step)) for step in steps]
     assert places == sorted(places)
+
     loaded = next(call for call in calls if call.startswith("kind load"))
     for role in ("ledger", "explorer", "validator", "trainer"):
         assert any(call.startswith("docker build") and f"-t flobc-{role}:" in call for call in calls)
         assert f" flobc-{role}:" in loaded
+
     services = list_names(render({"monitoring": {"bundled": {"enabled": True}}}, "flobc"), "Service")
     forwarded = set(re.findall(r"port-forward service/([\w-]+)", done.stdout))
     assert forwarded == {"flobc-explorer", "flobc-grafana"}
     assert forwarded <= services
+
     _, again = make(tmp_path, "kind-up")
     assert not any(call.startswith("docker build") for call in again), "images that are there are used"
 

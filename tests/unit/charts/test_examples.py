@@ -41,8 +41,8 @@ def test_the_examples_create_every_secret_that_the_values_name() -> None:
 
 def test_the_job_creates_none_of_them() -> None:
     items = render(load_values("provided"), "flobc")
-    told = get_environment(get_pod(items, "flobc-genesis"))
-    assert set(told["PROVIDED"].split()) == {"flobc-trainers", "flobc-validators", "flobc-operator"}
+    environment = get_environment(get_pod(items, "flobc-genesis"))
+    assert set(environment["PROVIDED"].split()) == {"flobc-trainers", "flobc-validators", "flobc-operator"}
     keys = {"trainers": {"existingKeysSecret": "a"}, "validators": {"existingKeysSecret": "b"}}
     for values, kinds in (
         (keys | {"genesis": {"admission": "open"}}, ["configmaps"]),

@@ -98,9 +98,11 @@ def test_every_key_of_a_policy_keeps_its_meaning() -> None:
           - {from: [north], code: approved-before, min_sites: 4, min_validators: 3, min_examples: 5, max_epsilon: 0.5}
           - {from: [], max_rounds: 1000000}
     """
+
     rendered = find(render_site(**yaml.safe_load(text)), "ConfigMap", "south-site")["data"]["site.yaml"]
     policy = parse_policy("site.yaml", rendered)
     assert policy == parse_policy("site.yaml", text)
+
     schema = json.loads((SITE_CHART / "values.schema.json").read_text())
     dataset = policy.datasets["patients"]
     described = [(policy, schema), (dataset, schema["definitions"]["dataset"])]
@@ -195,12 +197,14 @@ def test_studies_and_jobs_may_connect_only_to_the_proxy_and_nothing_to_a_job() -
         items.append({"kind": "Pod", "metadata": {"labels": labels}, "status": {"phase": "Running", "podIP": name}})
     for item in items:
         item["metadata"]["namespace"] = "flobc"
+
     clients = ("study", "job")
     assert set(list(list_rules("Egress", items))[1:]) == {
         *(f"-s {pod} -d site -p tcp --dport {PROXY_PORT}:{PROXY_PORT} -j RETURN" for pod in clients),
         "-s site -d 0.0.0.0/0  -j RETURN",  # also in a namespace that denies all by default
         *(f"-s {pod} -j DROP" for pod in ("site", *clients)),
     }
+
     ports = (PROXY_PORT, CLOSED_PORT)
     assert set(list(list_rules("Ingress", items))[1:]) == {
         *(f"-d site -s {pod} -p tcp --dport {port}:{port} -j RETURN" for pod in clients for port in ports),

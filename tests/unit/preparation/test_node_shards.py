@@ -39,7 +39,7 @@ def deal(splits: Splits = SPLITS, **settings: Any) -> Any:
     return build_shards(make_settings(**{"trainers": 4, "validators": 4, **settings}), Sites(splits))
 
 
-def test_validators_are_alike_by_default_and_can_hold_labels_or_whole_sites() -> None:
+def test_validators_are_iid_by_default_and_can_hold_labels_or_whole_sites() -> None:
     assert [len(set(shard.labels)) for shard in deal(partition="label:1").validators] == [4] * 4
     assert [len(set(shard.labels)) for shard in deal(validator_partition="label:1").validators] == [1] * 4
     shards = deal(validator_partition="groups")
