@@ -79,9 +79,8 @@ class ChartBrokers:
 
         def is_in_sync(topic: str) -> bool:
             with suppress(TransientError):
-                return set(describe_replication(KafkaSettings(self.address), topic).in_sync.values()) == {
-                    len(self.nodes)
-                }
+                replication = describe_replication(KafkaSettings(self.address), topic)
+                return set(replication.in_sync.values()) == {len(self.nodes)}
             return False
 
         wait_until(lambda: all(map(is_in_sync, topics)), "all copies to be in sync", PATIENCE_S)

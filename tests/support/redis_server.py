@@ -22,7 +22,7 @@ from tests.support.programs import require_redis
 
 @contextmanager
 def _locked_users(directory: Path) -> Iterator[dict[str, Any]]:
-    """Who uses the shared server: read, changed and written back by one worker at a time."""
+    """The number of workers that use the shared server, and its address. One worker at a time may change them."""
     directory.mkdir(exist_ok=True)
     with (directory / "users.json").open("a+") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -39,6 +39,7 @@ def redis_address(tmp_path_factory: pytest.TempPathFactory, request: pytest.Fixt
     """The address of a server that all workers share; the last one stops it."""
     base = tmp_path_factory.getbasetemp()
     directory = (base.parent if hasattr(request.config, "workerinput") else base) / "redis"
+
     with _locked_users(directory) as users:
         if users["count"] == 0:
             given = os.environ.get("FLOBC_TEST_REDIS")  # a server that is there already
@@ -47,6 +48,7 @@ def redis_address(tmp_path_factory: pytest.TempPathFactory, request: pytest.Fixt
             users["address"] = given or start_redis(directory).address
         users["count"] += 1
         address = users["address"]
+
     yield address
     with _locked_users(directory) as users:
         users["count"] -= 1

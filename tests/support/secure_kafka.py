@@ -67,7 +67,7 @@ class SecureKafka:
         return self.server.address
 
     def build_settings(self, user: str, password: str | None = None) -> KafkaSettings:
-        """How a user comes in by password."""
+        """The settings of a client that logs in with a password."""
         return KafkaSettings(
             self.address,
             user,
@@ -107,19 +107,21 @@ class SecureKafka:
 
 
 def start_secure_kafka(directory: Path, ca: Path, users: Sequence[str]) -> SecureKafka:
-    """Start a broker that knows these users, and whom the authority's certificates name; skips where there is none."""
+    """Start a broker with these users, which also accepts the authority's certificates. Skip without Kafka."""
     port, tls_port = find_free_port(), find_free_port()
     tls = build_tls(ca, "broker")
     store = directory / "tls"
     store.mkdir(parents=True)
     (store / "broker.pem").write_text(tls.key.read_text() + tls.certificate.read_text())
     (store / "ca.pem").write_text(ca.read_text())
+
     passwords = {user: secrets.token_hex(8) for user in (ADMIN, *users)}
     scram = [f"--add-scram=SCRAM-SHA-512=[name={user},password={word}]" for user, word in passwords.items()]
     more = {
         name: value.replace("TLS_PORT", str(tls_port)).replace("STORE", str(store))
         for name, value in _PROPERTIES.items()
     }
+
     require_kafka(in_container=False)
     server = start_kafka(directory, port, more, scram)
     return SecureKafka(server, f"127.0.0.1:{tls_port}", ca, passwords)

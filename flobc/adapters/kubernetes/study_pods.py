@@ -228,8 +228,8 @@ class PodRunner:
 
         spec = pod["spec"]
         supervisor = spec["containers"][0]
-        # The template's command waits for the NetworkPolicy. As on a machine, only code requires isolation.
         command = ["python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
+        # The template's command waits for the NetworkPolicy. As on a machine, only code requires isolation.
         if assignment.has_code and "command" in supervisor:
             command = [*supervisor["command"], self._site.ip, *command]
         supervisor["command"] = command

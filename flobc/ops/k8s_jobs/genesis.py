@@ -131,7 +131,7 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     settings = _choose_division_settings(values, load_settings(root, genesis.params))
     division = divide_data(genesis, values, settings, None)
 
-    # Only now that nothing can be refused any more are the nodes' keys stored. The ConfigMap comes last.
+    # Refused values must leave no keys of nodes behind, so these are stored only now. The ConfigMap comes last.
     for secret in missing:
         secret.store(client, root)
     if operator is not None:

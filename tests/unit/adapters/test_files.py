@@ -12,23 +12,23 @@ from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import DataError
 
 
-def get_beside(path: Path) -> Path:
+def get_temporary(path: Path) -> Path:
     return path.with_name(f".{path.name}.{os.getpid()}.{threading.get_ident()}.part")
 
 
 def test_a_link_with_the_temporary_name_is_not_followed(tmp_path: Path) -> None:
     """In a folder that others may write to, the temporary name can be guessed."""
-    path, treasure = tmp_path / "out", tmp_path / "treasure"
-    treasure.write_bytes(b"mine")
-    get_beside(path).symlink_to(treasure)
+    path, victim = tmp_path / "out", tmp_path / "victim"
+    victim.write_bytes(b"mine")
+    get_temporary(path).symlink_to(victim)
     write_atomically(path, [b"new"])
-    assert (path.read_bytes(), treasure.read_bytes()) == (b"new", b"mine")
+    assert (path.read_bytes(), victim.read_bytes()) == (b"new", b"mine")
     assert not path.is_symlink()
 
 
 def test_a_temporary_file_left_by_a_crash_does_not_block_a_write(tmp_path: Path) -> None:
     path = tmp_path / "out"
-    get_beside(path).write_bytes(b"half")
+    get_temporary(path).write_bytes(b"half")
     write_atomically(path, [b"wh", b"ole"])
     assert path.read_bytes() == b"whole"
     assert list(tmp_path.iterdir()) == [path]

@@ -24,7 +24,7 @@ ctypes.CDLL(None).pthread_exit(None)
 
 @pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="only Linux shows its threads here")
 def test_a_process_runs_until_its_last_thread_has_ended(tmp_path: Path) -> None:
-    """A killed Kafka holds its port that long: one that ``flobc up`` took for running then was none."""
+    """A killed Kafka holds its port that long, so ``flobc up`` must not yet start another one."""
     process = DetachedProcess("threads", tmp_path / "pid", tmp_path / "log")
     pid = process.start([sys.executable, "-c", _FIRST_THREAD_ENDS])
     try:

@@ -1,4 +1,4 @@
-"""A run's directory may be a stranger's: what is no plain file of a likely size is refused in one sentence."""
+"""A run's directory may be untrusted: anything but a regular file of a plausible size is refused in one sentence."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_a_large_payload_is_read_only_if_it_has_the_right_header(
         decode_payload((tmp_path / get_payload_name(UPDATE)).read_bytes(), UPDATE, "export")
 
 
-def test_nothing_is_there(tmp_path: Path) -> None:
+def test_a_missing_file_and_a_folder_are_told_apart(tmp_path: Path) -> None:
     assert read_regular(tmp_path / "none", 10) is None
     with pytest.raises(FileNotFoundError):
         open_regular(tmp_path / "none")

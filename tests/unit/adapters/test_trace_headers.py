@@ -65,7 +65,7 @@ def test_what_is_written_is_read_back_in_its_order_up_to_a_limit() -> None:
     assert len(read_traces([(HEADER, GOOD)] * 10_000)) == MAX_TRACES
 
 
-def test_work_belongs_where_it_was_begun_and_no_longer() -> None:
+def test_the_current_trace_is_restored_after_a_block() -> None:
     with within(TRACE):
         with within(""):
             assert get_current_trace() == ""
