@@ -1,13 +1,11 @@
-"""Read the image sets of the MNIST family: IDX files, compressed or not, and JSON files per digit."""
+"""Read the image sets of the MNIST family from IDX files, compressed or not."""
 
 from __future__ import annotations
 
 import gzip
-import json
 import math
 import zlib
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -17,7 +15,6 @@ from flobc.learning.task_api.task import Examples
 
 Bytes = npt.NDArray[np.uint8]
 
-_PIXELS = 28 * 28
 _CLASSES = 10
 _IDX_UINT8 = 0x08
 _MAX_RANK = 8
@@ -94,36 +91,6 @@ def read_idx_bytes(directory: Path, prefix: str) -> tuple[Bytes, Bytes]:
 def find_idx(directory: Path, name: str) -> Path | None:
     """Return the file ``name`` or ``name.gz`` in ``directory``, or None."""
     return next((path for path in (directory / name, directory / f"{name}.gz") if path.is_file()), None)
-
-
-def read_digit_json(directory: Path) -> Examples:
-    """Read the images of the digits 0 to 9 from the files ``0.json`` to ``9.json``.
-
-    Each file has the form ``{"data": [...]}``, with 784 values from 0 to 1 per image. The values are pixel bytes
-    divided by 255 and rounded to three decimals. The original bytes are restored, so the pixels equal those of the IDX
-    files.
-    """
-    images = [_read_one_digit(directory / f"{digit}.json") for digit in range(_CLASSES)]
-    labels = np.repeat(np.arange(_CLASSES, dtype=np.uint8), [len(digit) for digit in images])
-    return build_image_examples(np.concatenate(images), labels)
-
-
-def _read_one_digit(path: Path) -> Bytes:
-    try:
-        content: Any = json.loads(path.read_bytes())
-    except (OSError, ValueError, RecursionError) as error:
-        raise DataError(f"Cannot read {path}: {error}; fetch the data set again.") from error
-    if not isinstance(content, dict) or not isinstance(content.get("data"), list):
-        raise DataError(f'{path} should hold {{"data": [...]}}, but has no such list; fetch the data set again.')
-    try:
-        values = np.asarray(content["data"], dtype=np.float64)
-    except (ValueError, TypeError) as error:
-        raise DataError(f"{path} holds something that is not a number ({error}); fetch the data set again.") from error
-    if values.ndim != 1 or values.size == 0 or values.size % _PIXELS:
-        raise DataError(f"{path} should hold whole images of {_PIXELS} values, but has {values.size} values.")
-    if not (values.min() >= 0.0 and values.max() <= 1.0):
-        raise DataError(f"{path} should hold values from 0 to 1, but has others; fetch the data set again.")
-    return np.rint(values * 255.0).astype(np.uint8).reshape(-1, 28, 28)
 
 
 def build_image_examples(images: Bytes, labels: Bytes) -> Examples:

@@ -17,7 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.mnist_files import find_idx, read_digit_json, read_idx_pair, require_image_set
+from flobc.learning.data.mnist_files import find_idx, read_idx_pair, require_image_set
 from flobc.learning.data.partitioning import split_stratified, split_three_ways
 from flobc.learning.frameworks.pytorch.model_factory import ModelBuilder
 from flobc.learning.frameworks.pytorch.task import TorchTask
@@ -70,31 +70,24 @@ def _read_bundled_table() -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float
 def load_images(name: str, source: DataSource) -> Splits:
     """Load the data set ``name`` from ``DIRECTORY/name``, or else from the system's data sets.
 
-    - IDX files contain an official test set. A sixth of their training set becomes validation data.
-    - JSON files (``digits/0.json`` to ``digits/9.json``) have no test set. A tenth of the examples becomes validation
-      data, and another tenth test data.
+    The test set is the official one. A sixth of the official training set becomes validation data, which is stratified
+    and the same for every seed.
 
-    All parts are stratified and the same for every seed.
-
-    **Raises** DataError if the directory or the data set is missing or malformed.
+    Raises:
+        DataError: The directory or the data set is missing or malformed.
     """
     directory = require_image_set(name, source.directory)
-    if find_idx(directory, "train-images-idx3-ubyte") is not None:
-        return _load_idx(directory)
-    if (directory / "digits").is_dir():
-        examples = read_digit_json(directory / "digits")
-        return split_three_ways(examples, len(examples) // 10, len(examples) // 10)
-    raise DataError(
-        f"There is no {name} in {directory.parent}; run: flobc data fetch {name} --data-dir {directory.parent}"
-    )
+    if find_idx(directory, "train-images-idx3-ubyte") is None:
+        raise DataError(
+            f"There is no {name} in {directory.parent}; run: flobc data fetch {name} --data-dir {directory.parent}"
+        )
 
-
-def _load_idx(directory: Path) -> Splits:
-    learning = read_idx_pair(directory, "train")
+    official_train = read_idx_pair(directory, "train")
     test = read_idx_pair(directory, "t10k")
-    validation = len(learning) // 6
-    train_part, validation_part = split_stratified(learning, (len(learning) - validation, validation))
-    return Splits(train_part, validation_part, test)
+
+    held_back = len(official_train) // 6
+    train, validation = split_stratified(official_train, (len(official_train) - held_back, held_back))
+    return Splits(train, validation, test)
 
 
 def list_models(name: str) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Readers of IDX, JSON, NPZ and CSV accept what is right and name what is wrong; fetching is all or nothing."""
+"""Readers of IDX, NPZ and CSV accept what is right and name what is wrong; fetching is all or nothing."""
 
 import gzip
 import hashlib
@@ -17,7 +17,7 @@ import pytest
 from flobc.errors import DataError, UsageError
 from flobc.learning.data import download
 from flobc.learning.data.csv_tables import read_csv
-from flobc.learning.data.mnist_files import find_image_set, read_digit_json, read_idx, read_idx_pair
+from flobc.learning.data.mnist_files import find_image_set, read_idx, read_idx_pair
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
 from flobc.learning.task_api.task import DataSource, Examples
@@ -39,16 +39,6 @@ def write_idx_set(directory, train=60, test=20, packed=True):
             path.write_bytes(gzip.compress(raw) if packed else raw)
 
 
-def write_json_set(directory, per_digit=20):
-    directory.mkdir(parents=True)
-    rng = np.random.default_rng(0)
-    pixels = rng.integers(0, 256, (10, per_digit * 784))
-    for digit in range(10):
-        values = [round(value / 255, 3) for value in pixels[digit].tolist()]
-        (directory / f"{digit}.json").write_text(json.dumps({"data": values}))
-    return pixels.reshape(10, per_digit, 28, 28)
-
-
 @pytest.mark.parametrize("packed", [True, False])
 @pytest.mark.parametrize("name", ["mnist", "fashion-mnist"])
 def test_idx_sets_keep_their_test_part(tmp_path, name, packed):
@@ -60,18 +50,7 @@ def test_idx_sets_keep_their_test_part(tmp_path, name, packed):
     assert splits.train.labels.dtype == np.int64
     assert 0.0 <= splits.train.features.min() < splits.train.features.max() <= 1.0
     assert np.array_equal(splits.test.labels, np.arange(20) % 10)
-
-
-def test_json_sets_restore_the_pixels(tmp_path):
-    """Three decimals are enough to restore each of the 256 levels."""
-    pixels = write_json_set(tmp_path / "mnist" / "digits")
-    examples = read_digit_json(tmp_path / "mnist" / "digits")
-    assert np.array_equal(np.rint(examples.features * 255), pixels.reshape(-1, 1, 28, 28))
-    splits = get_task("mnist:mlp").load(DataSource(tmp_path, seed=1))
-    assert (len(splits.train), len(splits.validation), len(splits.test)) == (160, 20, 20)
-    assert set(np.bincount(splits.test.labels, minlength=10)) <= {1, 2, 3}
-    again = get_task("mnist:mlp").load(DataSource(tmp_path, seed=2))
-    assert again.validation.digest() == splits.validation.digest()
+    assert get_task(name).load(DataSource(tmp_path, seed=2)).validation.digest() == splits.validation.digest()
 
 
 def test_the_data_directory_comes_before_the_systems_data_sets(tmp_path, monkeypatch):
@@ -129,32 +108,6 @@ def test_invalid_idx_pairs(tmp_path, images, labels, message):
         (tmp_path / "train-labels-idx1-ubyte").write_bytes(pack_idx(labels))
     with pytest.raises(DataError, match=message):
         read_idx_pair(tmp_path, "train")
-
-
-@pytest.mark.parametrize(
-    ("text", "message"),
-    [
-        (None, "Cannot read"),
-        ("{", "Cannot read"),
-        ("[" * 100_000, "Cannot read"),
-        ("[]", "no such list"),
-        ('{"data": 3}', "no such list"),
-        ('{"data": []}', "whole images"),
-        ('{"data": [0.5, 0.5]}', "whole images of 784 values, but has 2"),
-        ('{"data": ["dark"]}', "not a number"),
-        (json.dumps({"data": [1.5] * 784}), "from 0 to 1"),
-        (json.dumps({"data": [float("nan")] * 784}), "from 0 to 1"),
-    ],
-)
-def test_invalid_digit_json(tmp_path, text, message):
-    write_json_set(tmp_path / "digits", per_digit=1)
-    path = tmp_path / "digits" / "3.json"
-    if text is None:
-        path.unlink()
-    else:
-        path.write_text(text)
-    with pytest.raises(DataError, match=message):
-        read_digit_json(tmp_path / "digits")
 
 
 def test_csv_and_npz_hold_the_same_examples(tmp_path):
