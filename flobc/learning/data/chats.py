@@ -18,9 +18,13 @@ _EXAMPLE = '{"messages": [{"role": "user", "content": "..."}, {"role": "assistan
 
 @dataclass(frozen=True)
 class Chat:
-    """The ``messages`` of a chat, and the indices of the ``answers`` to learn.
+    """One chat to learn from, or to answer.
 
-    A chat that ``is_plain`` is a prompt and its completion, without a template. ``options`` are for the template.
+    Attributes:
+        messages: Its messages, each with a role and a content.
+        answers: The indices of the messages to learn.
+        is_plain: Whether it is a prompt and its completion, which get no chat template.
+        options: Arguments for the chat template, such as the tools.
     """
 
     messages: Sequence[Mapping[str, Any]]
@@ -31,25 +35,32 @@ class Chat:
     @property
     def question(self) -> Sequence[Mapping[str, Any]]:
         """The messages without the answer at their end, if there is one."""
-        return self.messages[:-1] if self.messages[1:] and self.messages[-1]["role"] == "assistant" else self.messages
+        ends_with_answer = len(self.messages) > 1 and self.messages[-1]["role"] == "assistant"
+        return self.messages[:-1] if ends_with_answer else self.messages
 
 
 def parse_chat(record: Any, place: str, *, needs_answer: bool = True) -> Chat:
-    """Return the chat in a line's object. **Raises** DataError, whose sentence begins with ``place``."""
+    """Return the chat in one line of a file.
+
+    Args:
+        record: The line's JSON value, with ``messages``, or with ``prompt`` and ``completion``.
+        place: Where the line is. Error messages begin with it.
+        needs_answer: Whether the chat must have an answer to learn.
+
+    Raises:
+        DataError: The line is not such a chat.
+    """
     if not isinstance(record, Mapping) or not record.keys() & {"messages", "prompt"}:
         raise DataError(f"{place} has neither messages nor prompt and completion; write it as {_EXAMPLE}.")
     if needs_answer and record.get("label") is False:  # trl's unpaired preferences
         raise DataError(f"{place} has the label false, so its answer is rejected and must not be learnt; remove it.")
+
     prompt = [] if "messages" in record else record["prompt"]
-    rest = record.get("messages", record.get("completion"))
-    is_plain = isinstance(prompt, str) and not isinstance(rest, list)
-    prompt = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
-    rest = [{"role": "assistant", "content": rest}] if isinstance(rest, str) and prompt else rest or []
-    if not (isinstance(prompt, list) and isinstance(rest, list) and all(map(_is_message, prompt + rest or [None]))):
-        raise DataError(
-            f"{place} needs a list of messages, each with a role ({', '.join(_ROLES)}) and a text as content."
-        )
-    messages = prompt + rest
+    completion = record.get("messages", record.get("completion"))
+    is_plain = isinstance(prompt, str) and not isinstance(completion, list)
+    prompt, completion = _convert_to_messages(prompt, completion, place)
+
+    messages = prompt + completion
     answers = [
         index
         for index in range(max(1, len(prompt)), len(messages))  # nothing precedes a greeting, so it is not an answer
@@ -59,12 +70,30 @@ def parse_chat(record: Any, place: str, *, needs_answer: bool = True) -> Chat:
         raise DataError(
             f"{place} has no answer to learn; add a completion or a message of the assistant, or remove it."
         )
+
     try:
         tools = record.get("tools") or None
         options = {"tools": json.loads(tools) if isinstance(tools, str) else tools}
         return Chat(messages, answers, is_plain, options | (record.get("chat_template_kwargs") or {}))
     except (ValueError, TypeError) as error:
         raise DataError(f"{place} has invalid tools or chat_template_kwargs ({error}); fix or remove them.") from error
+
+
+def _convert_to_messages(prompt: Any, completion: Any, place: str) -> tuple[list[Any], list[Any]]:
+    """Return a prompt and its completion as lists of messages. Either may be given as a text."""
+    if isinstance(prompt, str):
+        prompt = [{"role": "user", "content": prompt}]
+    if isinstance(completion, str) and prompt:
+        completion = [{"role": "assistant", "content": completion}]
+    completion = completion or []
+
+    are_lists = isinstance(prompt, list) and isinstance(completion, list)
+    messages = prompt + completion if are_lists else []
+    if not messages or not all(map(_is_message, messages)):
+        raise DataError(
+            f"{place} needs a list of messages, each with a role ({', '.join(_ROLES)}) and a text as content."
+        )
+    return prompt, completion
 
 
 def _is_message(item: Any) -> bool:
@@ -84,7 +113,11 @@ class ChatLine:
 
 
 def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[ChatLine]:
-    """Return the lines of chat files. **Raises** DataError that names the first invalid line."""
+    """Return the lines of chat files.
+
+    Raises:
+        DataError: A file is unreadable or empty, or has an invalid line, which the message names.
+    """
     lines = []
     for file in files:
         try:
@@ -93,6 +126,7 @@ def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[Chat
             raise DataError(f"Cannot read {file} ({error}); save it as JSON lines in UTF-8.") from error
         if not any(map(str.strip, texts)):
             raise DataError(f"{file} holds no chats; write one on each line.")
+
         for number, text in enumerate(texts, 1):
             if not text.strip():
                 continue
@@ -106,7 +140,12 @@ def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[Chat
 
 
 def read_field(lines: Sequence[ChatLine], name: str) -> list[str]:
-    """Return each line's value of a field, such as its site. **Raises** DataError if a line has none."""
-    if missing := sum(line.record.get(name) is None for line in lines):
+    """Return each line's value of a field, such as its site.
+
+    Raises:
+        DataError: A line lacks the field.
+    """
+    missing = sum(line.record.get(name) is None for line in lines)
+    if missing:
         raise DataError(f"{missing} of {len(lines)} chats have no field {name!r}; add it to each line.")
     return [str(line.record[name]) for line in lines]

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Literal, TypeVar
+from typing import Literal, NamedTuple, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -78,16 +78,21 @@ _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d*)?")
 
 @dataclass(frozen=True)
 class Column:
-    """How one column is encoded. The fields after ``kind`` depend on it.
+    """How one column is encoded. Which of the fields after ``kind`` count depends on the kind.
 
-    - number, date: ``mean`` and ``scale`` (a date's are in days), and whether a further column marks ``gaps``.
-    - number: the ``format`` is ``hours`` for times of day and durations.
-    - date: the ``format`` of :func:`datetime.strptime`, or ``iso``.
-    - category: the ``values`` that get a column each. With the ``format`` ``codes``, ``1.0`` is ``1`` and words such
-      as ``UNK`` are missing. Without it, cells are compared as they are written.
-    - unused: the reason ``why``.
-
-    Every kind can have ``missing`` codes. ``limits`` pairs texts such as ``<10`` with the numbers that they count as.
+    Attributes:
+        name: The column's name in the table.
+        kind: What it holds; the module's docstring lists the kinds.
+        mean: The mean of a number, or of a date in days.
+        scale: Their standard deviation.
+        gaps: Whether a further column marks the missing numbers or dates.
+        format: For a number, ``hours`` means times of day and durations. For a date, it is the format of
+            :func:`datetime.strptime`, or ``iso``. For a category, ``codes`` means that ``1.0`` is ``1`` and words such
+            as ``UNK`` are missing; otherwise cells are compared as they are written.
+        values: The values of a category that get a column each.
+        why: The reason why the column is unused.
+        missing: The codes that mean a missing value.
+        limits: Pairs of a text such as ``<10`` and the number that it counts as.
     """
 
     name: str
@@ -104,15 +109,16 @@ class Column:
     @property
     def width(self) -> int:
         """Number of columns that the model gets for this one."""
-        own = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "time": 0, "unused": 0}
-        return own[self.kind] + (self.gaps and self.kind in ("number", "date"))
+        widths = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "time": 0, "unused": 0}
+        marks_gaps = self.gaps and self.kind in ("number", "date")
+        return widths[self.kind] + int(marks_gaps)
 
     def to_unused(self, why: str) -> Column:
         """Return the column as one that the model does not get. It keeps its codes, because criteria may read it."""
         return Column(self.name, "unused", why=why, missing=self.missing, limits=self.limits)
 
     def describe(self) -> str:
-        """Return for people how the column is encoded."""
+        """Return in words how the column is encoded."""
         return "; ".join([self._describe_kind(), *self.describe_codes()])
 
     def describe_codes(self) -> list[str]:
@@ -123,12 +129,14 @@ class Column:
     def _describe_kind(self) -> str:
         if self.kind == "time":
             return "the time to the event, or to censoring"
+
         marked = "; missing ones are marked" if self.gaps else ""
         if self.kind == "number":
             unit = f" {self.format}" if self.format else ""
             return f"mean {self.mean:g}{unit}, standard deviation {self.scale:g}{unit}{marked}"
         if self.kind == "date":
             return f"time and season{marked}"
+
         if self.kind == "text":
             return "tokens of a pretrained model"
         shown = ", ".join(value or "(missing)" for value in self.values[:4])
@@ -138,7 +146,8 @@ class Column:
 def recognise(table: Table, name: str) -> Column:
     """Return what a column holds, without the values that :func:`fit` finds in the training data.
 
-    **Raises** DataError that names line and column if a few cells do not fit the others.
+    Raises:
+        DataError: A few cells do not fit the others. The message names line and column.
     """
     values = set(table.columns[name])
     if len(values) <= 1:
@@ -148,18 +157,24 @@ def recognise(table: Table, name: str) -> Column:
 
 def recognise_kind(table: Table, name: str) -> Column:
     """Like :func:`recognise`, but a column with only one value also gets the kind of that value."""
-    cells = table.columns[name]
-    counts = {cell: count for cell, count in Counter(cells).items() if cell.lower() not in MISSING}
+    counts = {cell: count for cell, count in Counter(table.columns[name]).items() if cell.lower() not in MISSING}
     present = sum(counts.values())
-    different = len(counts)
-    if (numeric := _recognise_numbers(table, name, present)) is not None:
+
+    numeric = _recognise_numbers(table, name, present)
+    if numeric is not None:
         return numeric
-    if written := [cell for cell in counts if cell.lower() not in NO_NUMBER]:
+
+    written = [cell for cell in counts if cell.lower() not in NO_NUMBER]
+    if written:
         if not np.isnan(parse_hours(written)).any():
             return Column(name, "number", format=HOURS)
-        if (cell_format := _find_format(table, name, written)) is not None:
-            return guess_codes(Column(name, "date", format=cell_format), table)
-    if present >= _FEW and different > present * (_MOSTLY if different <= MAX_VALUES else 0.5):
+        date_format = _find_format(table, name, written)
+        if date_format is not None:
+            return guess_codes(Column(name, "date", format=date_format), table)
+
+    different = len(counts)
+    free_text_share = _MOSTLY if different <= MAX_VALUES else 0.5
+    if present >= _FEW and different > present * free_text_share:
         return Column(name, "unused", why=FREE_TEXT)
     return Column(name, "category", format=CODES)
 
@@ -172,14 +187,16 @@ def _recognise_numbers(table: Table, name: str, present: int) -> Column | None:
     plain = Column(name, "number")
     if not len(values):
         return plain if all(cell.lower() in UNKNOWN for cell in set(cells)) else None
+
     if not np.isnan(numbers).any() and is_row_number_column(name, numbers):
         return Column(name, "unused", why="numbers the rows")
     if _are_codes(name, values, present):
         return None
-    if len(values) <= _FEW and _parse_column(plain, table)[1]:
+    if len(values) <= _FEW and _parse_column(plain, table).wrong_rows:
         return None
+
     column = guess_codes(plain, table)
-    wrong = _parse_column(column, table)[1]
+    wrong = _parse_column(column, table).wrong_rows
     if 0 < len(wrong) <= (1 - _MOSTLY) * present:
         raise DataError(
             f"{table.locate(wrong[0])} has {cells[wrong[0]]!r} in column {name!r}, where nearly all other values are "
@@ -199,14 +216,16 @@ def _are_codes(name: str, values: Numbers, present: int) -> bool:
 def guess_codes(column: Column, table: Table) -> Column:
     """Return a column of numbers or dates with the missing codes and the limits that its cells suggest."""
     cells = table.columns[column.name]
-    words = sorted({cells[row] for row in _parse_column(column, table)[1]})
-    # A text with a digit, such as "12 H", has a value that would be lost. Many different texts are no codes.
-    words = [word for word in words if len(words) <= _FEW and not re.search(r"\d", word)]
+    unread = sorted({cells[row] for row in _parse_column(column, table).wrong_rows})
+    # A text with a digit, such as "12 H", has a value that would be lost. Many different texts are not codes.
+    words = [word for word in unread if not re.search(r"\d", word)] if len(unread) <= _FEW else []
+
     limits = {cell: _substitute_limit(cell, table.decimal) for cell in set(cells) if LIMIT.match(cell)}
     limits = {cell: number for cell, number in limits.items() if not np.isnan(number)}
     limits |= dict.fromkeys(filter(UNDETECTED.fullmatch, words), 0.0)
-    missing = (*suspect_codes(column, table), *(word for word in words if word not in limits))
-    return replace(column, missing=missing, limits=tuple(sorted(limits.items())))
+
+    missing = suspect_codes(column, table) + [word for word in words if word not in limits]
+    return replace(column, missing=tuple(missing), limits=tuple(sorted(limits.items())))
 
 
 def suspect_codes(column: Column, table: Table) -> list[str]:
@@ -214,19 +233,30 @@ def suspect_codes(column: Column, table: Table) -> list[str]:
     cells = table.columns[column.name]
     if column.kind == "date":
         # Only midnight, because programs also put times of day on these days.
-        is_placeholder = np.isin(_parse_column(column, table)[0], parse_dates(PLACEHOLDER_DAYS, "iso"))
+        is_placeholder = np.isin(_parse_column(column, table).numbers, parse_dates(PLACEHOLDER_DAYS, "iso"))
         return sorted({cells[row] for row in np.flatnonzero(is_placeholder).tolist()})
+
     numbers = parse_numbers(cells, table.decimal)[~mark_declared_missing(column, table)]
     return [f"{code:.15g}" for code in suspect_missing_codes(numbers)]
 
 
 def find_text_column(table: Table, names: Sequence[str]) -> str:
-    """Return which of the columns ``names`` holds free text. **Raises** DataError if none or several do."""
+    """Return which of the columns ``names`` holds free text.
+
+    Raises:
+        DataError: None or several do.
+    """
     cells = {name: [cell for cell in table.columns[name] if cell.lower() not in MISSING] for name in names}
     worded = [name for name in names if _is_mostly(cells[name], _WORD)]
     varied = [name for name in worded if 2 * len(set(cells[name])) > len(cells[name])]
     spaced = [name for name in worded if _is_mostly(cells[name], _WORDS)]
-    found = [name for name in varied if name in spaced] or spaced or varied or (worded if len(names) == 1 else [])
+
+    # Take the strongest sign that any column shows.
+    varied_and_spaced = [name for name in varied if name in spaced]
+    found = varied_and_spaced or spaced or varied
+    if not found and len(names) == 1:
+        found = worded
+
     if len(found) != 1:
         problem = "several columns" if found else "no column"
         raise DataError(
@@ -248,11 +278,13 @@ def fit(column: Column, table: Table) -> Column:
         return replace(column, mean=0.0, scale=1.0, gaps=False, values=tuple(sorted(frequent)), why="")
     if column.kind in ("text", "time", "unused"):
         return column
+
     numbers = read_numbers(column, table)
     known = numbers[~np.isnan(numbers)]
     if len(known) == 0:
         return column.to_unused(f"{EMPTY} in the training data")
-    # six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding
+
+    # Six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding.
     mean, scale = (float(f"{value:.6g}") for value in (known.mean(), known.std()))
     gaps = len(numbers) - len(known) > FEW_GAPS * len(numbers)
     return replace(column, mean=mean, scale=scale or 1.0, gaps=gaps, values=(), why="")
@@ -265,6 +297,7 @@ def refit(column: Column, table: Table) -> Column:
         return fit(replace(column, format=default) if column.format in ("", CODES) else column, table)
     if column.kind != "category":
         return replace(column, mean=0.0, scale=1.0, gaps=False, values=())
+
     if not column.values:
         return fit(replace(column, format=CODES), table)
     values = dict.fromkeys("" if value in column.missing else value for value in column.values)
@@ -272,32 +305,47 @@ def refit(column: Column, table: Table) -> Column:
 
 
 def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
-    """Return the numbers that the model gets for a column. **Shapes**: (N, column.width). **Raises** DataError."""
+    """Return the numbers that the model gets for a column.
+
+    Returns:
+        A float32 array of shape (N, column.width).
+
+    Raises:
+        DataError: A cell does not fit the column's kind.
+    """
     if column.kind == "unused":
         return np.empty((len(table), 0), dtype=np.float32)
+
     if column.kind == "category":
         indices = {value: index for index, value in enumerate(column.values)}
         one_hot = np.zeros((len(table), len(indices) + 1), dtype=np.float32)
         chosen = [indices.get(value, len(indices)) for value in read_categories(column, table)]
         one_hot[np.arange(len(table)), chosen] = 1.0  # the last column is for unknown values, and is dropped
         return one_hot[:, :-1]
+
     numbers = read_numbers(column, table)
     missing = np.isnan(numbers)
     parts = [np.clip((numbers - column.mean) / column.scale, -_LARGEST, _LARGEST)]
     if column.kind == "date":
         angle = numbers * (2 * np.pi / 365.2425)
         parts += [np.sin(angle), np.cos(angle)]
-    one_hot = np.where(missing, 0.0, np.stack(parts)).T.astype(np.float32)
-    return np.column_stack([one_hot, missing.astype(np.float32)]) if column.gaps else one_hot
+
+    inputs = np.where(missing, 0.0, np.stack(parts)).T.astype(np.float32)
+    return np.column_stack([inputs, missing.astype(np.float32)]) if column.gaps else inputs
 
 
 def count_changes(column: Column, table: Table) -> dict[str, int]:
-    """Return how many cells :func:`encode` changes, by a description of the change. **Raises** DataError."""
+    """Return how many cells :func:`encode` changes, by a description of the change.
+
+    Raises:
+        DataError: A cell does not fit the column's kind.
+    """
     if column.kind in ("text", "time", "unused"):
         return {}
     if column.kind == "category":
         unknown = map_cells(read_categories(column, table), lambda value: value not in column.values)
         return {"rare or new categories, ignored": sum(unknown)}
+
     distances = np.abs(read_numbers(column, table) - column.mean) / column.scale
     limits = dict(column.limits)
     is_limit = map_cells(table.columns[column.name], lambda cell: cell in limits or bool(LIMIT.match(cell)))
@@ -314,10 +362,11 @@ def normalise(cell: str) -> str:
 
 
 def mark_declared_missing(column: Column, table: Table) -> npt.NDArray[np.bool_]:
-    """Return which cells have one of the column's missing codes. ``999.0`` is ``999``. **Shapes**: (N,)."""
+    """Return for each row whether its cell has one of the column's missing codes. ``999.0`` is ``999``."""
     cells = table.columns[column.name]
     if not column.missing:
         return np.zeros(len(cells), dtype=bool)
+
     texts = {code.casefold() for code in column.missing}
     is_text = np.array(map_cells(cells, lambda cell: cell.casefold() in texts), dtype=bool)
     return is_text | np.isin(parse_numbers(cells, table.decimal), parse_numbers(column.missing))
@@ -329,8 +378,10 @@ def read_categories(column: Column, table: Table) -> list[str]:
     def read(cell: str) -> str:
         if column.format != CODES or cell in column.values:
             return normalise(cell)
+        if cell.lower() in UNKNOWN:
+            return ""
         whole = _WHOLE.fullmatch(cell)
-        return "" if cell.lower() in UNKNOWN else whole[1] if whole else cell
+        return whole[1] if whole else cell
 
     values = map_cells(table.columns[column.name], read)
     for row in np.flatnonzero(mark_declared_missing(column, table)).tolist():
@@ -339,19 +390,33 @@ def read_categories(column: Column, table: Table) -> list[str]:
 
 
 def read_numbers(column: Column, table: Table) -> Numbers:
-    """Return a column's numbers, or its times in days; NaN where they are missing. **Raises** DataError."""
-    numbers, wrong = _parse_column(column, table)
-    for row in wrong:
-        expected = "time" if column.format == HOURS else "date" if column.kind == "date" else "number"
-        raise DataError(
-            f"{table.locate(row)} has {table.columns[column.name][row]!r} in column {column.name!r}, not a {expected}; "
-            'correct it, or list it in the schema under "missing" or "limits".'
-        )
-    return numbers
+    """Return a column's numbers, or its times in days; NaN where they are missing.
+
+    Raises:
+        DataError: A cell is neither missing nor such a value.
+    """
+    numbers, wrong_rows = _parse_column(column, table)
+    if not wrong_rows:
+        return numbers
+
+    row = wrong_rows[0]
+    expected = "date" if column.kind == "date" else "number"
+    if column.format == HOURS:
+        expected = "time"
+    raise DataError(
+        f"{table.locate(row)} has {table.columns[column.name][row]!r} in column {column.name!r}, not a {expected}; "
+        'correct it, or list it in the schema under "missing" or "limits".'
+    )
 
 
-def _parse_column(column: Column, table: Table) -> tuple[Numbers, list[int]]:
-    """Return the result of :func:`read_numbers`, and the rows that cannot be read."""
+class _ParsedColumn(NamedTuple):
+    """A column's numbers, which are NaN where a cell is missing or cannot be read, and the rows of the latter."""
+
+    numbers: Numbers
+    wrong_rows: list[int]
+
+
+def _parse_column(column: Column, table: Table) -> _ParsedColumn:
     cells = table.columns[column.name]
     if column.format == HOURS:
         numbers = parse_hours(cells)
@@ -361,12 +426,15 @@ def _parse_column(column: Column, table: Table) -> tuple[Numbers, list[int]]:
         numbers = parse_numbers(cells, table.decimal)
         rows = np.flatnonzero(np.isnan(numbers)).tolist()
         numbers[rows] = _parse_each([cells[row] for row in rows], lambda cell: _substitute_limit(cell, table.decimal))
-    if limits := {_fold_limit(text): number for text, number in column.limits}:
+
+    if column.limits:
+        limits = {_fold_limit(text): number for text, number in column.limits}
         declared = _parse_each(cells, lambda cell: limits.get(_fold_limit(cell), np.nan))
         numbers = np.where(np.isnan(declared), numbers, declared)
+
     is_missing = mark_declared_missing(column, table)
     numbers[is_missing] = np.nan
-    return numbers, [row for row in _find_wrong(cells, numbers) if not is_missing[row]]
+    return _ParsedColumn(numbers, [row for row in _find_wrong(cells, numbers) if not is_missing[row]])
 
 
 def _fold_limit(text: str) -> str:
@@ -390,17 +458,22 @@ def _substitute_limit(cell: str, decimal: str) -> float:
 
 def list_declared_limits(column: Column) -> tuple[tuple[str, float], ...]:
     """Return the limits that would be read differently if the column did not list them."""
-    return tuple(pair for pair in column.limits if all(_substitute_limit(pair[0], sign) != pair[1] for sign in ".,"))
+    return tuple(
+        (text, number)
+        for text, number in column.limits
+        if all(_substitute_limit(text, decimal) != number for decimal in (".", ","))
+    )
 
 
 def has_usual_codes(column: Column) -> bool:
     """Return whether all missing codes are usual, and each declared limit is a lower one that counts as 0 to itself."""
+    for text, number in list_declared_limits(column):
+        _, limit = parse_limit(text, ".")
+        is_in_range = number == 0 or 0 < number <= limit
+        if not (UNDETECTED.fullmatch(text) and is_in_range):
+            return False
 
-    def is_usual_limit(text: str, number: float) -> bool:
-        return bool(UNDETECTED.fullmatch(text)) and (not number or 0 < number <= parse_limit(text, ".")[1])
-
-    is_usual = (is_usual_limit(text, number) for text, number in list_declared_limits(column))
-    return all(is_usual) and all(map(is_usual_missing_code, column.missing))
+    return all(map(is_usual_missing_code, column.missing))
 
 
 def _find_wrong(cells: Sequence[str], numbers: Numbers) -> list[int]:
@@ -435,9 +508,11 @@ def map_cells(cells: Sequence[str], function: Callable[[str], Result]) -> list[R
 def _parse_number(cell: str, decimal: str) -> float:
     text = cell.strip("$€£% ")
     if decimal == ",":
-        text = text.replace(".", "").replace(",", ".") if "," in text else text
+        if "," in text:
+            text = text.replace(".", "").replace(",", ".")
     elif _THOUSANDS.fullmatch(text):
         text = text.replace(",", "")
+
     try:
         return float(text) if "_" not in text else np.nan
     except ValueError:
@@ -472,14 +547,12 @@ def _parse_date(cell: str, form: str) -> float:
 
 
 def _find_format(table: Table, name: str, present: Iterable[str]) -> str | None:
-    """Return the format of a column of dates, or None for other texts.
-
-    **Raises** DataError if day and month cannot be told apart.
-    """
+    """Return the format of a column of dates, or None for other texts. Dates with an unclear order are refused."""
     different = sorted(set(present))
     forms = ["iso", *(f"{form}{time}" for form in _FORMATS for time in _TIMES)]
     fitting = [form for form in forms if not np.isnan(_parse_date(different[0], form))]
     fitting = [form for form in fitting if not np.isnan(parse_dates(different, form)).any()]
+
     if len(fitting) > 1:
         first, other = (parse_dates(different, form) for form in fitting[:2])
         unclear = np.flatnonzero(first != other)

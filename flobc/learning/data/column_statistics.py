@@ -26,6 +26,7 @@ from flobc.learning.data.column_encoding import (
     GROUPED,
     MAX_VALUES,
     Column,
+    Numbers,
     list_declared_limits,
     parse_numbers,
     read_categories,
@@ -59,88 +60,132 @@ class _Summary:
     event: str
 
 
-_Party = tuple[_Summary, dict[str, _Summary], list[str]]
-"""A party's label, its columns by name, and its classes."""
+@dataclass(frozen=True)
+class _Party:
+    """One party's statistics. ``columns`` are by name, and ``split_by`` is its ``--split-by``."""
+
+    label: _Summary
+    columns: Mapping[str, _Summary]
+    classes: Sequence[str]
+    split_by: str
+
+    @property
+    def file(self) -> str:
+        return self.label.file
 
 
 def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, Any]:
     """Return the statistics of a party's training rows as JSON data. ``encoding`` is the party's own."""
     label = encoding.label
     persons = Persons(training, encoding)
-    event = {"event": label.event} if label.event else {}
-    return {
-        "format": FORMAT,
-        "rows": len(training),
-        **({"split_by": encoding.split_by} if encoding.split_by else {}),
-        "classes": list(label.classes),
-        "label": _summarise(label.column.to_unused("") if label.classes else label.column, persons) | event,
-        "columns": [_summarise(column, persons) for column in encoding.columns],
-    }
+
+    label_summary = _summarise(label.column.to_unused("") if label.classes else label.column, persons)
+    if label.event:
+        label_summary["event"] = label.event
+
+    statistics: dict[str, Any] = {"format": FORMAT, "rows": len(training)}
+    if encoding.split_by:
+        statistics["split_by"] = encoding.split_by
+    statistics["classes"] = list(label.classes)
+    statistics["label"] = label_summary
+    statistics["columns"] = [_summarise(column, persons) for column in encoding.columns]
+    return statistics
 
 
 def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
     table = persons.table
     if column.why == CONSTANT:  # it may differ at other parties
         column = replace(recognise_kind(table, column.name), missing=column.missing, limits=column.limits)
+
     summary: dict[str, Any] = {"name": column.name, "kind": column.kind, "format": column.format, "why": column.why}
     if column.missing:
         summary["missing"] = list(column.missing)
-    if limits := list_declared_limits(column):
+    limits = list_declared_limits(column)
+    if limits:
         summary["limits"] = dict(limits)
+
     if column.kind == "category":
         cells = read_categories(column, table)
-        counts = Counter(cells)
         rare = persons.find_rare(cells)
-        summary["values"] = {value: count for value, count in sorted(counts.items()) if value not in rare}
+        summary["values"] = {value: count for value, count in sorted(Counter(cells).items()) if value not in rare}
     elif column.kind in ("number", "date"):
-        numbers = read_numbers(column, table)
-        known = numbers[~np.isnan(numbers)]
-        cut = winsorise(numbers, persons.numbers, persons.min_patients)[~np.isnan(numbers)]
-        if not np.isnan(cut).all():
-            known = cut if cut.var() < (1 - _DOMINANCE) * known.var() else known
-            summary |= {"count": len(known), "mean": float(known.mean()), "variance": float(known.var())}
+        summary |= _summarise_numbers(read_numbers(column, table), persons)
     return summary
+
+
+def _summarise_numbers(numbers: Numbers, persons: Persons) -> dict[str, Any]:
+    """Return count, mean and variance, or nothing if too few persons have a number."""
+    is_known = ~np.isnan(numbers)
+    known = numbers[is_known]
+    winsorised = winsorise(numbers, persons.numbers, persons.min_patients)[is_known]
+    if np.isnan(winsorised).all():
+        return {}
+
+    if winsorised.var() < (1 - _DOMINANCE) * known.var():
+        known = winsorised
+    return {"count": len(known), "mean": float(known.mean()), "variance": float(known.var())}
 
 
 def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
     """Return the encoding for the parties that wrote these files, and warnings about other codes or units.
 
-    **Raises** DataError if the parties disagree about the label, columns, grouping or split, or have one class.
+    Raises:
+        DataError: The parties disagree about the label, columns, grouping or split, or have only one class.
     """
     has_names = len({path.name for path in paths}) == len(paths)
-    read = [_read(path, path.name if has_names else str(path)) for path in sorted(paths)]
-    parties = [party for party, _ in read]
-    first = parties[0][0]
-    split_by = read[0][1]
-    for (label, columns, _), own_split in read:
-        if own_split != split_by:
-            raise DataError(f"{first.file} and {label.file} split their rows differently; use the same --split-by.")
-        if label.column != first.column:
-            raise DataError(
-                f"{first.file} predicts {_show_label(first)}, but {label.file} {_show_label(label)}; use one label."
-            )
-        for name in sorted(columns.keys() ^ parties[0][1].keys()):
-            raise DataError(f"Only one of {first.file} and {label.file} has the column {name!r}; all need the same.")
-    merged = _merge([label for label, _, _ in parties])
-    classes = _merge_classes({label.file: names for label, _, names in parties})
+    parties = [_read(path, path.name if has_names else str(path)) for path in sorted(paths)]
+    _require_same_layout(parties)
+
+    labels = [party.label for party in parties]
+    merged = _merge(labels)
+    classes = _merge_classes({party.file: party.classes for party in parties})
     if len(classes) == 1:
         raise DataError(
             f"Every {merged.name} of these parties is {classes[0]!r}, so there is nothing to learn; add the statistics "
             "of a party with another class."
         )
-    outcome = Label(merged.name, classes, merged.mean, merged.scale, missing=merged.missing, limits=merged.limits)
-    inputs = [_merge([columns[name] for _, columns, _ in parties]) for name in sorted(parties[0][1])]
-    _require_one_grouping([part for _, columns, _ in parties for part in columns.values()])
-    warnings = _compare_classes(parties) if classes else _compare(merged, [label for label, _, _ in parties])
+
+    inputs = [_merge([party.columns[name] for party in parties]) for name in sorted(parties[0].columns)]
+    _require_one_grouping([part for party in parties for part in party.columns.values()])
+
+    warnings = _compare_classes(parties) if classes else _compare(merged, labels)
     for column in inputs:
-        warnings += _compare(column, [columns[column.name] for _, columns, _ in parties])
+        warnings += _compare(column, [party.columns[column.name] for party in parties])
+
+    outcome = Label(merged.name, classes, merged.mean, merged.scale, missing=merged.missing, limits=merged.limits)
     if len(classes) == 2 or any(column.kind == "time" for column in inputs):
-        events = {label.event: label.file for label, _, _ in parties if label.event}
-        if len(events) > 1:
-            raise DataError(f"{' and '.join(events.values())} have different events; give all the same --event.")
-        outcome = outcome.with_event(next(iter(events), guess_event(classes)))
-    encoding = TableEncoding(outcome, tuple(inputs), split_by)
+        outcome = outcome.with_event(_merge_events(labels) or guess_event(classes))
+
+    # Reading it back applies the checks that any schema must pass.
+    encoding = TableEncoding(outcome, tuple(inputs), parties[0].split_by)
     return read_encoding(encoding.to_json(), "The merged schema"), shorten(warnings)
+
+
+def _require_same_layout(parties: Sequence[_Party]) -> None:
+    """Check that all parties have the same split, label and columns."""
+    first = parties[0]
+    for party in parties:
+        if party.split_by != first.split_by:
+            raise DataError(f"{first.file} and {party.file} split their rows differently; use the same --split-by.")
+        if party.label.column != first.label.column:
+            raise DataError(
+                f"{first.file} predicts {_show_label(first.label)}, but {party.file} {_show_label(party.label)}; use "
+                "one label."
+            )
+
+        unshared = party.columns.keys() ^ first.columns.keys()
+        if unshared:
+            raise DataError(
+                f"Only one of {first.file} and {party.file} has the column {min(unshared)!r}; all need the same."
+            )
+
+
+def _merge_events(labels: Sequence[_Summary]) -> str:
+    """Return the event that the parties name, or an empty text if none does."""
+    files_by_event = {label.event: label.file for label in labels if label.event}
+    if len(files_by_event) > 1:
+        raise DataError(f"{' and '.join(files_by_event.values())} have different events; give all the same --event.")
+    return next(iter(files_by_event), "")
 
 
 def _require_one_grouping(parts: Sequence[_Summary]) -> None:
@@ -155,12 +200,16 @@ def _require_one_grouping(parts: Sequence[_Summary]) -> None:
 
 def _compare_classes(parties: Sequence[_Party]) -> list[str]:
     """Return a warning for each party with classes of its own, unless one party has all classes."""
-    everything = {name for _, _, classes in parties for name in classes}
-    if any(everything == set(classes) for _, _, classes in parties):
+    everything = {name for party in parties for name in party.classes}
+    if any(everything == set(party.classes) for party in parties):
         return []
+
     # The statistics do not say how frequent a class is, so all count the same.
-    files = {label.file: Counter(dict.fromkeys(names, label.rows // len(names) or 1)) for label, _, names in parties}
-    return compare_values(parties[0][0].column.name, files, is_label=True)
+    files = {}
+    for party in parties:
+        rows_per_class = party.label.rows // len(party.classes) or 1
+        files[party.file] = Counter(dict.fromkeys(party.classes, rows_per_class))
+    return compare_values(parties[0].label.column.name, files, is_label=True)
 
 
 def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
@@ -168,6 +217,7 @@ def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
     largest_first = sorted(_align_kinds(parts), key=lambda part: -part.rows)
     # Without values, a column is either empty or too rare to be reported.
     known = [part for part in largest_first if part.count or part.values or part.column.why.startswith(EMPTY)]
+
     if column.kind == "category":
         return compare_values(column.name, {part.file: Counter(part.values or {"": part.rows}) for part in known})
     return compare_numbers(column.name, [_find_spread(part) for part in known]) if column.kind == "number" else []
@@ -178,6 +228,8 @@ def _find_spread(part: _Summary) -> Spread:
     spread = Spread(part.file, part.mean, sqrt(part.variance), part.rows, part.count)
     if isclose(part.mean + spread.scale, part.mean):
         return replace(spread, lowest=part.mean, highest=part.mean, different=1)
+
+    # A mix of two neighbouring codes has the variance of a Bernoulli variable.
     lowest = floor(part.mean)
     share = part.mean - lowest
     if isclose(part.variance, share * (1 - share)):
@@ -190,13 +242,14 @@ def _show_label(label: _Summary) -> str:
 
 
 def _merge_classes(by_file: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
-    """Return the classes of all parties. **Raises** DataError if two parties spell one class differently."""
+    """Return the classes of all parties. Two spellings of one class are refused."""
     spellings: dict[str, tuple[str, str]] = {}
     for file, classes in by_file.items():
         for name in classes:
             other, other_file = spellings.setdefault(name.casefold().rstrip("."), (name, file))
             if other != name and other not in classes:
                 raise DataError(f"{file} has the class {name!r}, but {other_file} has {other!r}; spell it the same.")
+
     names = {name for classes in by_file.values() for name in classes}
     is_numbered = all(name.removeprefix("-").isdecimal() for name in names)
     return tuple(sorted(names, key=float) if is_numbered else sorted(names))
@@ -207,9 +260,11 @@ def _merge(parts: Sequence[_Summary]) -> Column:
     name = parts[0].column.name
     if len({part.column.kind == "time" for part in parts}) > 1:
         raise DataError(f"Only some parties have {name!r} as the time to the event; give all the same --time.")
+
     limits = sorted({pair for part in parts for pair in part.limits.items()})
     if len(dict(limits)) < len(limits):
         raise DataError(f"The parties count a limit of {name!r} as different numbers; give all the same --schema.")
+
     missing = sorted({code for part in parts for code in part.missing})
     return replace(_merge_values(_align_kinds(parts)), missing=tuple(missing), limits=tuple(limits))
 
@@ -224,6 +279,7 @@ def _to_numbers(part: _Summary) -> _Summary:
     numbers = parse_numbers(list(counts))
     if part.column.kind != "category" or not counts or np.isnan(numbers).any():
         return part
+
     weights = list(counts.values())
     mean = float(np.average(numbers, weights=weights))
     variance = float(np.average((numbers - mean) ** 2, weights=weights))
@@ -238,6 +294,7 @@ def _merge_values(parts: Sequence[_Summary]) -> Column:
     for part in sorted(filled, key=lambda part: part.column.why != GROUPED):
         if part.column.kind == "unused":
             return part.column
+
     for part in filled:
         if part.column != first.column:
             kinds = [f"{each.column.kind} {each.column.format}".removesuffix(CODES).strip() for each in (first, part)]
@@ -245,6 +302,7 @@ def _merge_values(parts: Sequence[_Summary]) -> Column:
                 f"The column {first.column.name!r} is a {kinds[0]} in {first.file}, but a {kinds[1]} in {part.file}; "
                 "write it in the same way, or leave it out with --drop."
             )
+
     if first.column.kind == "category":
         counts = sum((Counter(part.values) for part in parts), Counter[str]())
         frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
@@ -256,24 +314,33 @@ def _merge_numbers(column: Column, parts: Sequence[_Summary]) -> Column:
     count = sum(part.count for part in parts)
     if not count:
         return Column(column.name, "unused", why=EMPTY)
+
     mean = sum(part.count * part.mean for part in parts) / count
     variance = sum(part.count * (part.variance + (part.mean - mean) ** 2) for part in parts) / count
+
     rows = sum(part.rows for part in parts)
     scale = float(f"{sqrt(variance):.6g}") or 1.0
     return replace(column, mean=float(f"{mean:.6g}"), scale=scale, gaps=rows - count > FEW_GAPS * rows)
 
 
-def _read(path: Path, name: str) -> tuple[_Party, str]:
-    """Return a party's statistics and ``--split-by``. ``name`` is the file's, for messages. **Raises** DataError."""
+def _read(path: Path, name: str) -> _Party:
+    """Return a party's statistics. ``name`` is the file's, for messages."""
     try:
         data = json.loads(path.read_text(encoding="utf-8"))
         if data["format"] != FORMAT:
             raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
-        label, *columns = (_read_summary(name, data["rows"], item) for item in (data["label"], *data["columns"]))
+
+        label = _read_summary(name, data["rows"], data["label"])
+        columns = [_read_summary(name, data["rows"], item) for item in data["columns"]]
         if (label.column.kind == "number") == bool(data["classes"]):
             raise ValueError("the label must be either a number or have classes")
-        party = label, {each.column.name: each for each in columns}, list(map(str, data["classes"]))
-        return party, str(data.get("split_by", ""))
+
+        return _Party(
+            label=label,
+            columns={summary.column.name: summary for summary in columns},
+            classes=list(map(str, data["classes"])),
+            split_by=str(data.get("split_by", "")),
+        )
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(
             f"Cannot read the statistics {path} ({error}); write them with flobc data describe --statistics."
@@ -281,14 +348,25 @@ def _read(path: Path, name: str) -> tuple[_Party, str]:
 
 
 def _read_summary(file: str, rows: int, item: Mapping[str, Any]) -> _Summary:
-    cell_format = CODES if item["kind"] == "category" else str(item["format"])  # 1.0.0 wrote none
+    cell_format = CODES if item["kind"] == "category" else str(item["format"])
     column = Column(str(item["name"]), item["kind"], format=cell_format, why=str(item["why"]))
     values = {value: int(count) for value, count in item.get("values", {}).items()}
+
     count = int(item.get("count", 0))
     mean = float(item.get("mean", 0))
     variance = float(item.get("variance", 0))
     if count < 0 or variance < 0 or not np.isfinite(mean + variance):
         raise ValueError(f"the column {column.name!r} has impossible values")
-    missing = tuple(map(str, item.get("missing", ())))
-    limits = {text: float(number) for text, number in item.get("limits", {}).items()}
-    return _Summary(file, column, int(rows), count, mean, variance, values, missing, limits, str(item.get("event", "")))
+
+    return _Summary(
+        file=file,
+        column=column,
+        rows=int(rows),
+        count=count,
+        mean=mean,
+        variance=variance,
+        values=values,
+        missing=tuple(map(str, item.get("missing", ()))),
+        limits={text: float(number) for text, number in item.get("limits", {}).items()},
+        event=str(item.get("event", "")),
+    )

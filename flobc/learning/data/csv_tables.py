@@ -37,9 +37,14 @@ _BLOCK_BYTES = 2**24
 
 @dataclass(frozen=True)
 class Table:
-    """The cells of a table as text, by column. ``files`` and ``lines`` say where each row was read, for messages.
+    """The cells of a table as text.
 
-    ``decimal`` is the decimal sign: a comma if semicolons separate the cells, as in many European files.
+    Attributes:
+        name: The name of its file or folder, for messages.
+        columns: The cells of each column, by the column's name.
+        files: For each row, the name of the file from which it was read.
+        lines: For each row, its line in that file, counted from 1.
+        decimal: The decimal sign: a comma if semicolons separate the cells, as in many European files.
     """
 
     name: str
@@ -57,14 +62,21 @@ class Table:
 
     def select(self, rows: Sequence[int]) -> Table:
         """Return a table with these rows only, in this order."""
-        columns = {name: [cells[row] for row in rows] for name, cells in self.columns.items()}
         return Table(
-            self.name, columns, [self.files[row] for row in rows], [self.lines[row] for row in rows], self.decimal
+            name=self.name,
+            columns={name: [cells[row] for row in rows] for name, cells in self.columns.items()},
+            files=[self.files[row] for row in rows],
+            lines=[self.lines[row] for row in rows],
+            decimal=self.decimal,
         )
 
 
 def join_tables(name: str, tables: Sequence[Table]) -> Table:
-    """Return one table with the rows of all tables. **Raises** DataError if their columns differ."""
+    """Return one table with the rows of all tables.
+
+    Raises:
+        DataError: Their columns or decimal signs differ.
+    """
     first = tables[0]
     for table in tables[1:]:
         for one, other in ((table, first), (first, table)):
@@ -75,24 +87,30 @@ def join_tables(name: str, tables: Sequence[Table]) -> Table:
                 )
         if table.decimal != first.decimal:
             raise DataError(f"{table.name} and {first.name} separate their cells differently; write both with commas.")
+
     columns = {column: [cell for table in tables for cell in table.columns[column]] for column in first.columns}
-    files, lines = ([item for table in tables for item in getattr(table, part)] for part in ("files", "lines"))
+    files = [file for table in tables for file in table.files]
+    lines = [line for table in tables for line in table.lines]
     return Table(name, columns, files, lines, first.decimal)
 
 
 def read_table(path: Path) -> Table:
     """Read a table whose cells may be any text. A column without a name is called ``Unnamed: N``, as pandas does.
 
-    **Raises** DataError if the file is unreadable or empty, two columns have one name, or a line has missing cells.
+    Raises:
+        DataError: The file is unreadable or empty, two columns have one name, or a line has missing cells.
     """
     header, delimiter = read_header(path)
     header = [name or f"Unnamed: {index}" for index, name in enumerate(header)]
     require_names(path, header)
+
     cells, lines = _read_cells(path, header, delimiter)
     columns = {name: _list_texts(column) for name, column in zip(header, cells, strict=True)}
     if not lines:
         raise DataError(f"{path} holds no examples; give at least one line below the names of the columns.")
-    return Table(path.name, columns, [path.name] * len(lines), lines, "," if delimiter == ";" else ".")
+
+    decimal = "," if delimiter == ";" else "."
+    return Table(path.name, columns, files=[path.name] * len(lines), lines=lines, decimal=decimal)
 
 
 def write_table(table: Table, path: Path) -> None:
@@ -103,12 +121,18 @@ def write_table(table: Table, path: Path) -> None:
 
 
 def read_header(path: Path) -> tuple[list[str], str]:
-    """Return the names of the columns, and the character that separates cells. **Raises** DataError."""
+    """Return the names of the columns, and the character that separates cells.
+
+    Raises:
+        DataError: The file is missing, unreadable or not UTF-8.
+    """
     if not path.is_file():
         raise DataError(f"There is no file {path}; check the path.")
+
     try:
         with path.open(newline="", encoding="utf-8-sig") as file:
             first = file.readline()
+            # The delimiter is the character that splits the first line into the most cells.
             delimiter = max(_DELIMITERS, key=lambda each: len(next(csv.reader([first], delimiter=each), [])))
             file.seek(0)
             return [name.strip() for name in next(csv.reader(file, delimiter=delimiter), [])], delimiter
@@ -119,7 +143,7 @@ def read_header(path: Path) -> tuple[list[str], str]:
 def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list[Any], list[int]]:
     """Return the cells below the header as one Arrow array of strings per column, and the line of each row.
 
-    Empty lines are skipped. **Raises** DataError.
+    Empty lines are skipped.
     """
     import pyarrow.compute  # noqa: PLC0415 - services that read no data do not need it
     import pyarrow.csv  # noqa: PLC0415
@@ -128,6 +152,7 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
         raise DataError(
             f"{path} holds no examples, or begins with an empty line; its first line must name the columns."
         )
+
     ragged = []
 
     def skip_ragged(row: Any) -> str:
@@ -155,6 +180,7 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
         row = ragged[0]
         line = _find_lines(content, [*breaks[: row.number - 1], 0])[-1]
         raise DataError(f"Line {line} of {path} has {row.actual_columns} values, but there are {len(header)} columns.")
+
     lines = _find_lines(content, breaks.tolist())
     for name, column in zip(header, table.columns, strict=True):
         too_long = np.flatnonzero(pyarrow.compute.binary_length(column).to_numpy() > _MAX_CELL_BYTES)
@@ -169,6 +195,7 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
 def _find_lines(content: bytes, breaks: Sequence[int]) -> list[int]:
     """Return the line on which each row begins, from 1. ``breaks`` counts the line breaks inside each row's cells."""
     is_empty = [not line for line in content.splitlines()]
+
     lines = []
     index = 0
     for count in breaks:
@@ -193,7 +220,11 @@ def _build_unreadable(path: Path, error: Exception) -> DataError:
 
 
 def require_names(path: Path, header: Sequence[str]) -> None:
-    """Check that each column has a unique name. **Raises** DataError with the columns, counted from 1."""
+    """Check that each column has a unique name.
+
+    Raises:
+        DataError: A name is missing or repeated. The message counts columns from 1.
+    """
     for index, name in enumerate(header, 1):
         if not name:
             raise DataError(
@@ -211,6 +242,7 @@ def is_row_number_column(name: str, column: npt.NDArray[np.float64]) -> bool:
     """Return whether a column only numbers the rows: it counts up, or is a key or an index by its name."""
     if len(column) < _FEW_ROWS:
         return False
+
     is_whole = bool(np.all(column == np.floor(column)))
     is_key = _NUMBERING.fullmatch(name) is not None and len(np.unique(column)) == len(column)
     is_index = _INDEX.fullmatch(name) is not None
@@ -220,7 +252,16 @@ def is_row_number_column(name: str, column: npt.NDArray[np.float64]) -> bool:
 def require_no_row_numbers(path: Path, header: Sequence[str], table: npt.NDArray[np.float64], label: str) -> None:
     """Check that no column contains row numbers. From these, a model would learn an example's position in the file.
 
-    A table with a single feature is not checked. **Shapes**: ``table`` (N, columns). **Raises** DataError.
+    A table with a single feature is not checked.
+
+    Args:
+        path: The file, for the message.
+        header: The names of the columns.
+        table: The numbers, of shape (N, columns).
+        label: The column to predict, which is not checked.
+
+    Raises:
+        DataError: A feature numbers the rows.
     """
     if len(header) < 3:
         return
@@ -241,11 +282,13 @@ def read_csv(path: Path, label: str = "label") -> Examples:
             f"but is {', '.join(header[:4])!r}."
         )
     require_names(path, header)
+
     cells, lines = _read_cells(path, header, delimiter)
     table = np.column_stack(
         [_parse_numbers(path, name, column, lines) for name, column in zip(header, cells, strict=True)]
     )
     require_no_row_numbers(path, header, table, label)
+
     index = header.index(label)
     return Examples(
         np.delete(table, index, axis=1).astype(np.float32),
@@ -254,11 +297,12 @@ def read_csv(path: Path, label: str = "label") -> Examples:
 
 
 def _parse_numbers(path: Path, name: str, column: Any, lines: Sequence[int]) -> npt.NDArray[np.float64]:
-    """Return the numbers in an Arrow array of strings. **Raises** DataError with the line of the first wrong cell."""
+    """Return the numbers in an Arrow array of strings, or raise DataError with the line of the first wrong cell."""
     with suppress(ValueError):
         numbers: npt.NDArray[np.float64] = column.cast("float64").to_numpy()
         if np.all(np.abs(numbers) <= _LARGEST):
             return numbers
+
     # pyarrow does not say which cell is wrong, and also refuses numbers with spaces around them.
     values = []
     for line, text in zip(lines, column.to_pylist(), strict=True):

@@ -45,11 +45,22 @@ _SHOWN = 10
 
 
 class Persons:
-    """The person of each row of a table. Without a ``column`` that identifies persons, each row is one."""
+    """The person of each row of a table.
+
+    Args:
+        table: The rows.
+        encoding: Their encoding, with whose help the column of the persons is found.
+        min_patients: How many persons must share what is published.
+
+    Attributes:
+        column: The column that identifies persons. If it is empty, each row is one person.
+        numbers: The person of each row, of shape (N,).
+    """
 
     def __init__(self, table: Table, encoding: TableEncoding, min_patients: int = FEWEST_PERSONS) -> None:
         self.min_patients = min_patients
         self.table = table
+
         # Another party may have written the encoding, and left out the column of the persons.
         listed = {encoding.label.name, *(column.name for column in encoding.columns)}
         others = (Column(name, "unused") for name in table.columns if name not in listed)
@@ -66,7 +77,7 @@ class Persons:
 
 
 def identify_persons(table: Table, column: str) -> Indices:
-    """Return a number for the person of each row. Without a ``column``, each row is one. **Shapes**: (N,)."""
+    """Return a number for the person of each row. Without a ``column``, each row is one person."""
     if not column:
         return np.arange(len(table))
     # Rows without a name may all be of one person.
@@ -80,9 +91,15 @@ def count_needed_for_mean(min_patients: int) -> int:
 
 
 def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
-    """Return the numbers, cut to limits that enough persons reach, or only NaN if too few persons have any.
+    """Cut numbers to limits that enough persons reach.
 
-    **Shapes**: (N,) each.
+    Args:
+        numbers: One number for each row, or NaN, of shape (N,).
+        persons: The person of each row, of shape (N,).
+        min_patients: How many persons must reach each limit.
+
+    Returns:
+        The cut numbers, or only NaN if too few persons have any.
     """
 
     def find_limit(rows: Indices) -> float:
@@ -92,6 +109,7 @@ def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
     known = np.flatnonzero(~np.isnan(numbers))
     if len(np.unique(persons[known])) < count_needed_for_mean(min_patients):
         return np.full_like(numbers, np.nan)
+
     rising = known[np.argsort(numbers[known])]
     return np.clip(numbers, find_limit(rising), find_limit(rising[::-1]))
 
@@ -99,33 +117,49 @@ def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
 def protect_encoding(
     encoding: TableEncoding, table: Table, min_patients: int = FEWEST_PERSONS
 ) -> tuple[TableEncoding, list[str]]:
-    """Return an encoding of ``table`` that reveals no single person, and sentences about what is left out.
+    """Make an encoding fit to publish, so that it reveals no single person.
 
-    **Raises** DataError if the label would reveal a person, or no column remains.
+    Args:
+        encoding: The exact encoding.
+        table: The rows to which it was fitted.
+        min_patients: How many persons must share a value that is published.
+
+    Returns:
+        The new encoding, and sentences about how persons were counted and what is left out.
+
+    Raises:
+        DataError: The label would reveal a person, or no column remains.
     """
     persons = Persons(table, encoding, min_patients)
     label = _protect_label(encoding, persons)
     protected = replace(encoding, label=label, columns=tuple(_protect(column, persons) for column in encoding.columns))
     if not protected.inputs:
         raise DataError(f"{table.name} has too few persons to describe any of its columns without revealing one.")
-    counted = f"Each {persons.column!r} counts as one person." if persons.column else _BY_ROWS
-    left_out = [
-        f"the column {old.name!r}"
-        if not new.width
-        else f"{show_count(len(old.values) - len(new.values), 'value')} of {old.name!r}"
-        for old, new in zip(encoding.columns, protected.columns, strict=True)
-        if old.width and (not new.width or old.values != new.values)
-    ]
-    if not left_out:
-        return protected, [counted]
-    return protected, [
-        counted,
-        f"Too few persons have these, so the model does not learn from them: {_join(left_out)}.",
-    ]
+
+    left_out = []
+    for old, new in zip(encoding.columns, protected.columns, strict=True):
+        if old.width and not new.width:
+            left_out.append(f"the column {old.name!r}")
+        elif old.width and old.values != new.values:
+            left_out.append(f"{show_count(len(old.values) - len(new.values), 'value')} of {old.name!r}")
+
+    notes = [f"Each {persons.column!r} counts as one person." if persons.column else _BY_ROWS]
+    if left_out:
+        notes.append(f"Too few persons have these, so the model does not learn from them: {_join(left_out)}.")
+    return protected, notes
 
 
 def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
-    """Check that no class is ``rare``. It cannot be left out, because its examples need it. **Raises** DataError."""
+    """Check that no class is rare. It cannot be left out, because its examples need it.
+
+    Args:
+        name: The name of the data, for the message.
+        rare: The classes that too few persons have.
+        min_patients: The threshold with which they were found, for the message.
+
+    Raises:
+        DataError: There is such a class.
+    """
     if rare:
         raise DataError(
             f"Fewer than {min_patients} persons in {name} have the class {_join([repr(each) for each in rare])}, so "
@@ -136,7 +170,9 @@ def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int =
 def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
     """Return the classes that some persons have, but too few."""
     classes = encoding.label.classes
-    return sorted(persons.find_rare(classes[each] for each in encoding.encode_labels(persons.table))) if classes else []
+    if not classes:
+        return []
+    return sorted(persons.find_rare(classes[number] for number in encoding.encode_labels(persons.table)))
 
 
 def _list_rare_codes(column: Column, table: Table, person_column: str, min_patients: int) -> list[str]:
@@ -147,6 +183,7 @@ def _list_rare_codes(column: Column, table: Table, person_column: str, min_patie
     words = [text for text in (*column.missing, *dict(column.limits)) if any(map(str.isalpha, text))]
     if not words or column.name not in table.columns:
         return []
+
     pairs = set(zip(table.columns[column.name], identify_persons(table, person_column).tolist(), strict=True))
     counts = Counter(cell for cell, _ in pairs)
     return [word for word in words if 0 < counts[word] < min_patients]
@@ -157,13 +194,21 @@ def require_frequent_codes(
 ) -> None:
     """Check that no column has rare codes. They cannot be left out, because their cells need them.
 
-    **Raises** DataError.
+    Args:
+        encoding: The encoding whose missing codes and limits would be published.
+        whole: All rows, from which the codes were guessed.
+        included: The rows that the model gets, in which the column of the persons is found.
+        min_patients: How many persons must share a code.
+
+    Raises:
+        DataError: Fewer persons have a code.
     """
     person_column = Persons(included, encoding).column
     for column in (encoding.label.column, *encoding.columns):
-        for word in _list_rare_codes(column, whole, person_column, min_patients):
+        rare = _list_rare_codes(column, whole, person_column, min_patients)
+        if rare:
             raise DataError(
-                f"Fewer than {min_patients} persons in {whole.name} have {word!r} in column {column.name!r}, so the "
+                f"Fewer than {min_patients} persons in {whole.name} have {rare[0]!r} in column {column.name!r}, so the "
                 "list of its codes would reveal them; correct or empty these cells."
             )
 
@@ -175,8 +220,10 @@ def is_derived_from(encoding: TableEncoding, training: Table) -> bool:
     because a public list of codes may well equal the table's.
     """
     used = [column for column in encoding.columns if column.width]
-    if numeric := [column for column in used if column.kind != "category"]:
+    numeric = [column for column in used if column.kind != "category"]
+    if numeric:
         return any(column.mean and fit(column, training) == column for column in numeric)
+
     persons = Persons(training, encoding)
     is_exact = bool(used) and all(fit(column, training) == column for column in used)
     has_rare_values = any(_protect(column, persons) != column for column in used)
@@ -194,6 +241,7 @@ def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
         rare = sorted(name for name in label.classes if counts[name] < persons.min_patients)
         require_frequent_classes(persons.table.name, rare, persons.min_patients)
         return replace(label, mean=0.0, scale=1.0)
+
     target = _protect(label.column, persons)
     if not target.width:
         raise DataError(f"{persons.table.name} has too few persons to describe {label.name!r} without revealing one.")
@@ -201,34 +249,51 @@ def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
 
 
 def _protect(column: Column, persons: Persons) -> Column:
+    """Return a column with only what enough persons share, or as unused if that is too little."""
     column = replace(column, limits=list_declared_limits(column))  # one person may have the ">89"
+
     # After a user has changed a column's kind, it still has the exact entries of its former kind.
     if column.kind not in ("number", "date"):
         column = replace(column, mean=0.0, scale=1.0, gaps=False)
     if column.kind != "category":
         column = replace(column, values=())
-    hidden = column.to_unused(_TOO_FEW)
+
     if not column.width:
-        return hidden if column.why.startswith((EMPTY, CONSTANT)) else column  # so that none and few look the same
+        # An empty or constant column must look like one that few persons have filled in.
+        return column.to_unused(_TOO_FEW) if column.why.startswith((EMPTY, CONSTANT)) else column
     if column.kind == "category":
-        cells = read_categories(column, persons.table)
-        counts = persons.count(cells)
-        values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
-        is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
-        return replace(column, values=values) if is_varied else hidden
+        return _protect_category(column, persons)
+    return _protect_numbers(column, persons)
+
+
+def _protect_category(column: Column, persons: Persons) -> Column:
+    cells = read_categories(column, persons.table)
+    counts = persons.count(cells)
+    values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
+
+    is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
+    return replace(column, values=values) if is_varied else column.to_unused(_TOO_FEW)
+
+
+def _protect_numbers(column: Column, persons: Persons) -> Column:
     numbers = winsorise(read_numbers(column, persons.table), persons.numbers, persons.min_patients)
     is_known = ~np.isnan(numbers)
     if not is_known.any():
-        return hidden
-    mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
+        return column.to_unused(_TOO_FEW)
+
     has_gaps = column.gaps and persons.count(is_known.tolist())[False] >= persons.min_patients
-    return replace(column, mean=mean, scale=scale, gaps=has_gaps) if has_gaps or np.ptp(numbers[is_known]) else hidden
+    if not has_gaps and not np.ptp(numbers[is_known]):
+        return column.to_unused(_TOO_FEW)
+
+    mean, scale = _compute_rounded(numbers[is_known], persons.numbers[is_known])
+    return replace(column, mean=mean, scale=scale, gaps=has_gaps)
 
 
 def _compute_rounded(numbers: Numbers, persons: Indices) -> tuple[float, float]:
-    """Return a mean and a scale in which all persons have the same weight. **Shapes**: (N,) each."""
+    """Return a mean and a scale in which all persons have the same weight."""
     weights = 1 / np.bincount(persons)[persons]
     mean = float(np.average(numbers, weights=weights))
     scale = sqrt(np.average((numbers - mean) ** 2, weights=weights)) if np.ptp(numbers) else 1.0
+
     decimals = _DIGITS - 1 - floor(log10(scale))
     return round(mean, decimals), round(scale, decimals)

@@ -47,22 +47,31 @@ SOURCES: dict[str, Mirror] = {
 
 
 def fetch_data_set(name: str, directory: Path, progress: Callable[[str], None]) -> Path:
-    """Download the data set ``name`` to ``directory/name`` and return this path.
+    """Download a public data set, unless it is already there and complete.
 
-    If the data set is already there and complete, nothing is downloaded. ``progress`` receives one line per step.
+    Args:
+        name: A key of ``SOURCES``.
+        directory: The data directory.
+        progress: Called with one line for each step.
 
-    **Raises** UsageError for an unknown name. DataError if a file cannot be downloaded or has a wrong checksum, or if
-    the folder already holds something else.
+    Returns:
+        The data set's folder, ``directory/name``.
+
+    Raises:
+        UsageError: The name is unknown.
+        DataError: A file cannot be downloaded or has a wrong checksum, or the folder already holds something else.
     """
     if name not in SOURCES:
         raise UsageError(
             f"There is no data set {name!r} to fetch{suggest(name, SOURCES)} Use one of {', '.join(SOURCES)}."
         )
+
     mirror = SOURCES[name]
     target = directory / name
     if _holds_data_set(target, mirror):
         progress(f"{name} is in {target} already, with correct checksums")
         return target
+
     with new_directory(target) as partial:
         for file in mirror.checksums:
             progress(f"downloading {file}")
@@ -72,7 +81,7 @@ def fetch_data_set(name: str, directory: Path, progress: Callable[[str], None]) 
 
 
 def _holds_data_set(target: Path, mirror: Mirror) -> bool:
-    """Return whether all files are there; False for a missing or empty folder. **Raises** DataError otherwise."""
+    """Return whether all files are there, or False for a missing or empty folder. Anything else is refused."""
     import pooch  # noqa: PLC0415 - services that fetch nothing do not need it
 
     try:
@@ -89,13 +98,14 @@ def _holds_data_set(target: Path, mirror: Mirror) -> bool:
 
 
 def _download(mirror: Mirror, file: str, partial: Path, target: Path) -> None:
-    """Download one file to the folder ``partial``, which will become ``target``. **Raises** DataError."""
+    """Download one file to the folder ``partial``, which will become ``target``."""
     import pooch  # noqa: PLC0415 - services that fetch nothing do not need it
 
     pooch.get_logger().setLevel(logging.WARNING)  # it would print each step a second time, also with --quiet
     url = mirror.url + file
     by_hand = f"get {', '.join(mirror.checksums)} in another way and put them into {target}"
     downloader = pooch.HTTPDownloader(timeout=_TIMEOUT_S)
+
     try:
         pooch.retrieve(url, f"sha256:{mirror.checksums[file]}", fname=file, path=partial, downloader=downloader)
     except OSError as error:
@@ -105,4 +115,5 @@ def _download(mirror: Mirror, file: str, partial: Path, target: Path) -> None:
         raise DataError(f"Cannot download {url} ({reason}); check the network, or {by_hand}.") from error
     except ValueError as error:
         raise DataError(f"The download of {url} has a wrong checksum; try again, or {by_hand}.") from error
+
     (partial / file).chmod(0o644)  # pooch leaves it private, but pods read data sets as another user

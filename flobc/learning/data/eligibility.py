@@ -34,20 +34,32 @@ _COMPARISONS = {**_EQUALITIES, "<": operator.lt, "<=": operator.le, ">": operato
 
 
 def select_eligible(table: Table, where: Sequence[str], schema: TableEncoding | None = None) -> tuple[Table, list[int]]:
-    """Return a table of the rows that meet all criteria, and their places. A missing value meets no criterion.
+    """Choose the rows that meet all criteria. A missing value meets no criterion.
 
-    Cells are read as the ``schema`` says. A result such as ``<10`` meets a comparison if all its possible values do.
+    A result such as ``<10`` meets a comparison if all its possible values do.
 
-    **Raises** UsageError for a malformed criterion; DataError if it does not fit the table, or no row remains.
+    Args:
+        table: The rows to choose from.
+        where: Criteria such as ``age>=18``.
+        schema: The encoding that says how cells are read, if there is one.
 
-    >>> table = Table("ages", {"age": ["17", "", "40"]}, ["ages"] * 3, [2, 3, 4])
-    >>> select_eligible(table, ["age>=18"])[1]
-    [2]
+    Returns:
+        A table of the chosen rows, and their indices in ``table``.
+
+    Raises:
+        UsageError: A criterion is malformed.
+        DataError: A criterion does not fit the table, or no row remains.
+
+    Examples:
+        >>> table = Table("ages", {"age": ["17", "", "40"]}, ["ages"] * 3, [2, 3, 4])
+        >>> select_eligible(table, ["age>=18"])[1]
+        [2]
     """
     is_eligible = np.ones(len(table), dtype=bool)
     columns = {column.name: column for column in (*schema.columns, schema.label.column)} if schema else {}
     for criterion in where:
         is_eligible &= _compare(table, criterion, columns)
+
     rows = np.flatnonzero(is_eligible).tolist()
     if where and not rows:
         raise DataError(f"No row of {table.name} has {' and '.join(where)}; check the spelling and units of --where.")
@@ -66,19 +78,24 @@ def guess_compared_columns(table: Table, where: Sequence[str]) -> tuple[Column, 
 
 
 def _compare(table: Table, criterion: str, columns: Mapping[str, Column]) -> npt.NDArray[np.bool_]:
+    """Return for each row whether it meets a criterion. ``columns`` says how cells are read."""
     name, sign, value = parse_criterion(criterion)
     if name not in table.columns:
         raise DataError(f"{table.name} has no column {name!r}{suggest(name, table.columns)} Correct --where.")
+
     cells = table.columns[name]
     column = columns.get(name, Column(name, "unused"))
     compare = _COMPARISONS[sign]
     limit = parse_numbers([value])[0]
+
     if sign in _EQUALITIES:
         is_equal = (np.array(cells) == value) | (parse_numbers(cells, table.decimal) == limit)
         return np.asarray(compare(is_equal, True) & _mark_known(column, table, value))
+
     if not np.isnan(limit):
         lowest, highest = _read_ranges(replace(column, kind="number"), table)
         return np.asarray(compare(lowest, limit) & compare(highest, limit))
+
     day = parse_dates([value], "iso")[0]
     if np.isnan(day):
         raise UsageError(f"--where {criterion!r} needs a number after {sign}, or a date such as 2024-12-31.")
@@ -96,15 +113,21 @@ def _mark_known(column: Column, table: Table, named: str) -> npt.NDArray[np.bool
 
 
 def _read_ranges(column: Column, table: Table) -> tuple[Numbers, Numbers]:
-    """Return the lowest and the highest value that each cell can stand for. **Shapes**: (N,) each."""
+    """Return the lowest and the highest value that each cell can stand for."""
     lowest = read_numbers(column, table)
     highest = lowest.copy()
     limits = map_cells(table.columns[column.name], lambda cell: parse_limit(cell, table.decimal))
+
     for row, (sign, limit) in enumerate(limits):
         if not sign or np.isnan(limit + lowest[row]):
             continue
-        # A concentration below its limit of detection is not negative.
-        far = np.inf if sign.startswith(">") else 0.0 if limit > 0 else -np.inf
+
+        if sign.startswith(">"):
+            far = np.inf
+        elif limit > 0:
+            far = 0.0  # a concentration below its limit of detection is not negative
+        else:
+            far = -np.inf
         near = limit if sign.endswith("=") else float(np.nextafter(limit, far))
         lowest[row], highest[row] = sorted((near, far))
     return lowest, highest

@@ -14,19 +14,19 @@ import numpy as np
 import numpy.typing as npt
 
 MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
-UNKNOWN = MISSING | {
-    *("unk", "asku", "nask", "navu"),  # HL7's null flavours, which REDCap offers
-    *("unknown", "missing", "don't know", "no information", "no matching concept"),
-    *(f"not {word}" for word in ("known", "asked", "available", "recorded", "reported", "measured")),
-    *("#n/a", "#null!", "<na>", "n.a.", "\\n"),  # Excel, SPSS, R and SQL
-    *(f".{letter}" for letter in ("", "_", *ascii_lowercase)),  # Stata and SAS
-}
+UNKNOWN = MISSING.union(
+    ("unk", "asku", "nask", "navu"),  # HL7's null flavours, which REDCap offers
+    ("unknown", "missing", "don't know", "no information", "no matching concept"),
+    ("not known", "not asked", "not available", "not recorded", "not reported", "not measured"),
+    ("#n/a", "#null!", "<na>", "n.a.", "\\n"),  # Excel, SPSS, R and SQL
+    (f".{letter}" for letter in ("", "_", *ascii_lowercase)),  # Stata and SAS
+)
 """These are missing in every column, unless the schema lists them as a value or class."""
-NO_NUMBER = UNKNOWN | {
-    *("none", "nil", "-", "--", "nat", "refused", "declined", "not done", "not applicable"),
-    *("ni", "nav", "msk", "inv", "np"),  # null flavours that are also ordinary abbreviations
-    *("qns", "tnp", "hemolyzed", "haemolysed", "clotted", "pending", "canceled", "cancelled"),
-}
+NO_NUMBER = UNKNOWN.union(
+    ("none", "nil", "-", "--", "nat", "refused", "declined", "not done", "not applicable"),
+    ("ni", "nav", "msk", "inv", "np"),  # null flavours that are also ordinary abbreviations
+    ("qns", "tnp", "hemolyzed", "haemolysed", "clotted", "pending", "canceled", "cancelled"),  # laboratories
+)
 """These are missing among numbers and dates. Among texts, a word such as "none" is a value like any other."""
 
 LIMIT = re.compile(r"(<=?|>=?|≤|≥)\s*(.+)")
@@ -71,8 +71,9 @@ def split_words(name: str) -> str:
 def is_usual_missing_code(text: str) -> bool:
     """Return whether exports commonly write a missing value in this way.
 
-    >>> [is_usual_missing_code(text) for text in ("999", "Refused", "1900-01-01", "63", "no")]
-    [True, True, True, False, False]
+    Examples:
+        >>> [is_usual_missing_code(text) for text in ("999", "Refused", "1900-01-01", "63", "no")]
+        [True, True, True, False, False]
     """
     return bool(_MISSING_CODE.fullmatch(text)) or text.lower() in NO_NUMBER or text in PLACEHOLDER_DAYS
 
@@ -80,10 +81,12 @@ def is_usual_missing_code(text: str) -> bool:
 def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
     """Return the missing codes that stand out: far from all other numbers, or far more frequent than near ones.
 
-    **Shapes**: (N,), with NaN for missing cells.
+    Args:
+        numbers: A column's numbers, of shape (N,), with NaN for missing cells.
 
-    >>> suspect_missing_codes(np.array([54, 61, 77, 88, 93, 99, 999, -9.0]))
-    [-9.0, 999.0]
+    Examples:
+        >>> suspect_missing_codes(np.array([54, 61, 77, 88, 93, 99, 999, -9.0]))
+        [-9.0, 999.0]
     """
     values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
     is_candidate = np.array([_MISSING_CODE.fullmatch(f"{value:.15g}") is not None for value in values.tolist()], bool)
@@ -91,15 +94,19 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
     others = values[~is_candidate]
     if len(others) < 2:
         return []
+
     found = []
     for code, count in zip(values[is_candidate].tolist(), counts[is_candidate].tolist(), strict=True):
         nearest = counts[~is_candidate][np.argsort(np.abs(others - code))[:_NEIGHBOURS]]
         # A saturation of 98 % and an Apgar score of 9 are frequent, but so are the values beside them.
         beside = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
         is_spike = len(nearest) == _NEIGHBOURS and count > _SPIKE * max(nearest.max(), beside)
+
         gap = _measure_gap(code, values, others)
+        is_far = gap >= np.ptp(others)
+        is_only_negative = code < 0 <= others[0]
         is_frequent = count > max(nearest.max(), 0 if abs(code) > 100 else _BY_CHANCE)
-        if is_spike or (gap > _STEP and (gap >= np.ptp(others) or code < 0 <= others[0] or is_frequent)):
+        if is_spike or (gap > _STEP and (is_far or is_only_negative or is_frequent)):
             found.append(code)
     return found
 
@@ -123,22 +130,28 @@ def _measure_gap(code: float, values: npt.NDArray[np.float64], others: npt.NDArr
 def guess_event(classes: Sequence[str]) -> str:
     """Return which of two classes is the event, or an empty text if their names do not say.
 
-    >>> guess_event(["died", "survived"]), guess_event(["Checked", "Unchecked"]), guess_event(["1", "2"])
-    ('died', 'Checked', '')
+    Examples:
+        >>> guess_event(["died", "survived"]), guess_event(["Checked", "Unchecked"]), guess_event(["1", "2"])
+        ('died', 'Checked', '')
     """
     if len(classes) != 2:
         return ""
     if not any(character.isalpha() for character in "".join(classes)):
         return "1" if set(classes) == {"0", "1"} else ""  # with 1 and 2, R means 2 and many questionnaires mean 1
+
     first, second = map(_rate_as_event, classes)
-    return "" if first == second else classes[second > first]
+    if first == second:
+        return ""
+    return classes[0] if first > second else classes[1]
 
 
 def _rate_as_event(name: str) -> int:
+    """Return 1 if a class's name suggests the event, -1 if it suggests its absence, and else 0."""
     words = re.sub(r"^\d+ ", "", split_words(name))  # as in "1, Yes" and "0:LIVING"
     if _NOT_SURVIVED.fullmatch(words):
         return 1
     if _NO_EVENT.fullmatch(words):
         return -1
+
     first = words.partition(" ")[0]
     return bool(_EVENT.fullmatch(first)) - bool(_NO_EVENT.fullmatch(first))

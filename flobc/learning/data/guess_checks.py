@@ -35,16 +35,24 @@ _SHOWN = 5
 
 
 def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> list[str]:
-    """Return a sentence for each doubtful guess. ``included`` has the rows of ``whole`` that the model gets."""
+    """Return a sentence for each doubtful guess.
+
+    Args:
+        whole: All rows of the table.
+        included: Those that the model gets.
+        guessed: The encoding that was guessed from them.
+    """
     label = guessed.label
-    questions = [*_ask_about_codes(label.column, whole, [text for text, _ in label.limits])]
+    questions = list(_ask_about_codes(label.column, whole, [text for text, _ in label.limits]))
     questions += describe_numbers_as_classes(included, label)
+
     unknown = [cell for cell in whole.columns[label.name] if cell.lower() in UNKNOWN and cell.lower() not in MISSING]
     if label.classes and len(unknown) > _MANY * len(whole):
         questions.append(
             f"{len(unknown)} of {len(whole)} rows have a {label.name} such as {unknown[0]!r}; is it missing, as "
             "guessed, or a class?"
         )
+
     for column in guessed.columns:
         questions += _ask_about_codes(column, whole, [text for text, _ in list_declared_limits(column)])
         if column.kind == "category" or column.why == FREE_TEXT:
@@ -53,7 +61,11 @@ def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> lis
 
 
 def require_no_questions(questions: Sequence[str]) -> None:
-    """Stop if a guess needs the user's answer. **Raises** DataError."""
+    """Stop if a guess needs the user's answer.
+
+    Raises:
+        DataError: There is a question. The message has the first ones.
+    """
     if questions:
         more = f" There are {len(questions) - _SHOWN} more questions." if len(questions) > _SHOWN else ""
         raise DataError(
@@ -72,7 +84,9 @@ def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Ite
             f"{' or '.join(map(repr, column.missing))} mean a missing value, as guessed ({is_missing.sum()} of "
             f"{len(table)} rows)?"
         )
-    for text in limits[:1]:
+
+    if limits:
+        text = limits[0]
         yield (
             f"{table.locate(cells.index(text))} has {text!r} in column {column.name!r}; does it count as "
             f"{dict(column.limits)[text]:g}, as guessed?"
@@ -81,17 +95,25 @@ def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Ite
 
 def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
     counts = Counter(filter(None, read_categories(column, table)))
-    units = {cell: match[1] for cell in counts if (match := _QUANTITY.fullmatch(cell))}
+    units = {}
+    for cell in counts:
+        match = _QUANTITY.fullmatch(cell)
+        if match:
+            units[cell] = match[1]
     has_quantities = len(units) >= max(_FEWEST_QUANTITIES, len(counts) / 2) and len(set(units.values())) <= _MOST_UNITS
+
+    # As the example, prefer a cell that is not even a quantity with a unit.
     unread = [cell for cell in counts if not _PLAIN.fullmatch(cell)]
-    odd = min(unread, key=units.__contains__, default=None)
-    ignored = sum(count for value, count in counts.items() if value not in column.values)
-    if has_quantities and odd is not None:
+    example = min(unread, key=lambda cell: cell in units, default=None)
+    if has_quantities and example is not None:
         yield (
-            f"The column {column.name!r} of {table.name} looks like numbers or dates, but has cells such as {odd!r}; "
-            f"is it {'a category' if column.values else 'unused'}, as guessed?"
+            f"The column {column.name!r} of {table.name} looks like numbers or dates, but has cells such as "
+            f"{example!r}; is it {'a category' if column.values else 'unused'}, as guessed?"
         )
-    elif len(column.values) == MAX_VALUES and ignored > _MANY * len(table):
+        return
+
+    ignored = sum(count for value, count in counts.items() if value not in column.values)
+    if len(column.values) == MAX_VALUES and ignored > _MANY * len(table):
         yield (
             f"The column {column.name!r} of {table.name} has {len(counts)} different values, and the {MAX_VALUES} most "
             f"frequent ones leave out {ignored} of {len(table)} rows; is it a category, as guessed, or one for --drop "

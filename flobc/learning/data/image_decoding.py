@@ -20,7 +20,11 @@ _GREY = frozenset({"1", "L", "LA", "I", "I;16", "I;16B", "F"})
 
 
 def open_picture(source: Path | bytes, name: str) -> Image.Image:
-    """Return an image, turned as its camera recorded. **Raises** DataError with ``name`` if the file is damaged."""
+    """Return an image, turned as its camera recorded.
+
+    Raises:
+        DataError: The file is damaged. The message calls it ``name``.
+    """
     with _opened(source, name) as image:
         image.load()
         turned = ImageOps.exif_transpose(image)
@@ -31,7 +35,13 @@ def _narrow(picture: Image.Image, name: str) -> Image.Image:
     """Return a grey image of 16-bit or real numbers with 8 bits. Pillow would cut the values off, not scale them."""
     values = np.asarray(picture, dtype=np.float32)
     lowest, highest = values.min(), values.max()
-    white = 65_535 if picture.mode != "F" else 1 if highest <= 1 else 255
+    if picture.mode != "F":
+        white = 65_535
+    elif highest <= 1:
+        white = 1
+    else:
+        white = 255
+
     if not 0 <= lowest <= highest <= white:
         raise DataError(
             f"The image {name} has values from {lowest:g} to {highest:g}, so it is unclear which are black and white; "
@@ -41,7 +51,11 @@ def _narrow(picture: Image.Image, name: str) -> Image.Image:
 
 
 def read_contents(source: Path | bytes, name: str) -> bytes:
-    """Return the bytes of an image's file. **Raises** DataError with ``name``."""
+    """Return the bytes of an image's file.
+
+    Raises:
+        DataError: The file cannot be read. The message calls it ``name``.
+    """
     with _explained(name):
         return source.read_bytes() if isinstance(source, Path) else source
 
@@ -76,7 +90,11 @@ class ImageHeader:
 
 
 def measure(source: Path | bytes, name: str) -> ImageHeader:
-    """Return an image's header, without decoding it. **Raises** DataError with ``name``."""
+    """Return an image's header, without decoding it.
+
+    Raises:
+        DataError: The file is damaged. The message calls it ``name``.
+    """
     with _opened(source, name) as image:
         return ImageHeader(image.size, image.mode, getattr(image, "is_animated", False))
 
@@ -91,6 +109,7 @@ def describe_changes(images: Sequence[ImageHeader], shape: Sequence[int]) -> lis
         "turned grey": sum(each.is_coloured and channels == 1 for each in images),
         "cut to their first frame": sum(each.has_frames for each in images),
     }
+
     changes = ", ".join(f"{count} {change}" for change, count in counts.items() if count)
     return [f"changed images: {changes}"] if changes else []
 
@@ -104,10 +123,7 @@ def flatten(picture: Image.Image, channels: int) -> Image.Image:
 
 
 def read_pixels(picture: Image.Image, size: int, channels: int) -> Pixels:
-    """Return an image's middle square, scaled to ``size``.
-
-    **Shapes**: (channels, size, size), with values from 0 to 1.
-    """
+    """Return an image's middle square, scaled to the shape (channels, size, size), with values from 0 to 1."""
     fitted = ImageOps.fit(flatten(picture, channels), (size, size))
     pixels = np.asarray(fitted, dtype=np.float32).reshape(size, size, channels) / np.float32(255)
     return np.ascontiguousarray(pixels.transpose(2, 0, 1))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -39,28 +39,36 @@ class ImageFile:
 def list_folder(folder: Path, partition_by: str = "") -> list[ImageFile]:
     """Return the images in a folder that has one folder per class. Hidden files and other files are left out.
 
-    Above the classes, there may be folders such as ``train`` and ``test``. If ``partition_by`` is ``folder``, each site
-    has such a folder. **Raises** DataError for another ``partition_by``, or if a site has no class with images.
+    Args:
+        folder: The folder. Above the classes, it may have folders such as ``train`` and ``test``.
+        partition_by: ``folder`` if each site has its own such folder inside, and otherwise empty.
+
+    Raises:
+        DataError: ``partition_by`` has another value, or a site has no class with images.
     """
     if not partition_by:
-        return [
-            ImageFile(file, str(file), by_class.name, name)
-            for part, name in _find_parts(folder).items()
-            for by_class in _list_folders(part)
-            for file in sorted(by_class.rglob("*"))
-            if is_picture(file) and _is_visible(file, by_class)
-        ]
+        return list(_list_by_class(folder))
     if partition_by != BY_FOLDER:
         raise DataError(
             f"{folder.name} is not a table, so it has no column {partition_by!r}; if each site has its own folder, "
             f"use --partition-by {BY_FOLDER}."
         )
+
     listed = []
     for site in _list_folders(folder):
-        if not (own := list_folder(site)):
+        images = [replace(image, site=site.name) for image in _list_by_class(site)]
+        if not images:
             raise DataError(f"The site {site} has no folder of images for each class; leave out --partition-by.")
-        listed += [replace(image, site=site.name) for image in own]
+        listed += images
     return listed
+
+
+def _list_by_class(folder: Path) -> Iterator[ImageFile]:
+    for part_folder, part in _find_parts(folder).items():
+        for class_folder in _list_folders(part_folder):
+            for file in sorted(class_folder.rglob("*")):
+                if is_picture(file) and _is_visible(file, class_folder):
+                    yield ImageFile(file, str(file), label=class_folder.name, part=part)
 
 
 def _find_parts(folder: Path) -> dict[Path, str]:
@@ -70,16 +78,22 @@ def _find_parts(folder: Path) -> dict[Path, str]:
         named = {PARTS[word] for word in re.findall("[a-z]+", each.name.lower()) if word in PARTS}
         if len(named) == 1:
             parts[each] = named.pop()
+
     is_class = len(parts) == 1 and not _list_folders(*parts)  # such as trains among other vehicles
     return parts if "train" in parts.values() and not is_class else {folder: "train"}
 
 
 def require_same_classes(listed: Sequence[ImageFile]) -> None:
-    """Check that no class is spelt in two ways, or lacks images for training. **Raises** DataError."""
+    """Check that no class is spelt in two ways, or lacks images for training.
+
+    Raises:
+        DataError: A class has two spellings, or occurs only in validation or test.
+    """
     firsts = {image.label: image for image in reversed(listed)}
     places = defaultdict(set)
     for image in listed:
         places[image.label].add((image.site, image.part))
+
     spellings: dict[str, ImageFile] = {}
     for label, image in sorted(firsts.items()):
         other = spellings.setdefault(re.sub("[ _-]", "", label.casefold()), image)
@@ -88,8 +102,11 @@ def require_same_classes(listed: Sequence[ImageFile]) -> None:
                 f"The image {image.name} has the class {label!r}, but {other.name} has {other.label!r}; use one "
                 "spelling."
             )
+
     trained = sorted({image.label for image in listed if PARTS.get(image.part, "train") == "train"})
-    for label in sorted(firsts.keys() - set(trained)):
+    untrained = firsts.keys() - set(trained)
+    if untrained:
+        label = min(untrained)
         raise DataError(
             f"The image {firsts[label].name} has the class {label!r}, but the training data has only "
             f"{', '.join(trained[:10])}; use the same classes in all parts."
@@ -98,28 +115,39 @@ def require_same_classes(listed: Sequence[ImageFile]) -> None:
 
 def list_image_warnings(folder: Path, listed: Sequence[ImageFile]) -> list[str]:
     """Return warnings about files of ``folder`` that are not ``listed``, and about classes that look like sites."""
+    return [*_describe_unread_files(folder, listed), *_describe_site_like_classes(folder, listed)]
+
+
+def _describe_unread_files(folder: Path, listed: Sequence[ImageFile]) -> Iterator[str]:
     used = {image.source for image in listed}
     left_out = [
         file
         for file in sorted(folder.rglob("*"))
         if file not in used and file.suffix.lower() not in _DESCRIPTIONS and _is_visible(file, folder)
     ]
-    warnings = []
-    for files, reason in (
-        ([file for file in left_out if is_picture(file)], "only images in the folders of the classes are read"),
-        ([file for file in left_out if not is_picture(file)], "FLoBC cannot read that format; convert them to PNG"),
-    ):
+
+    files_by_reason = {
+        "only images in the folders of the classes are read": [file for file in left_out if is_picture(file)],
+        "FLoBC cannot read that format; convert them to PNG": [file for file in left_out if not is_picture(file)],
+    }
+    for reason, files in files_by_reason.items():
         if files:
-            warnings.append(f"{len(files)} of the files are left out, such as {files[0]}, because {reason}.")
+            yield f"{len(files)} of the files are left out, such as {files[0]}, because {reason}."
+
+
+def _describe_site_like_classes(folder: Path, listed: Sequence[ImageFile]) -> Iterator[str]:
     classes = sorted({image.label for image in listed})
-    inner = Counter(each.name for name in classes if (folder / name).is_dir() for each in _list_folders(folder / name))
+    inner: Counter[str] = Counter()
+    for name in classes:
+        if (folder / name).is_dir():
+            inner.update(each.name for each in _list_folders(folder / name))
+
     shared = [name for name, count in inner.items() if count > 1]
     if len(shared) > 1 and not any(image.site for image in listed):
-        warnings.append(
+        yield (
             f"The model learns to tell {', '.join(classes[:3])} apart, but several of these folders hold the folders "
             f"{', '.join(shared[:3])}. If the outer folders are sites and not classes, add --partition-by {BY_FOLDER}."
         )
-    return warnings
 
 
 def is_picture(path: Path) -> bool:

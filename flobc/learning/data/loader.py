@@ -1,6 +1,11 @@
-"""Load a person's own data, whatever it is: a table, a folder of images, arrays, or one file per party.
+"""Load a user's own data, whatever it is: a table, a folder of images, arrays, chats, or one file per party.
 
-The result says how the data was encoded, so that other parties encode theirs in the same way, and people can use the
+**Theory of operation.** ``load_own`` recognises the kind of data by its files, and divides the examples into training,
+validation and test. The division is the same in every call. Whatever the encoding takes from the data, such as means
+and categories, it takes from the training part alone. If a schema or an existing model already has an encoding, the
+data gets that one instead.
+
+The result says how the data was encoded, so that other parties encode theirs in the same way, and users can apply the
 model.
 """
 
@@ -12,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -109,18 +114,25 @@ Names = npt.NDArray[np.str_]
 
 @dataclass(frozen=True)
 class DataOptions:
-    """What a person says about the data. ``size`` is that of images in pixels; 0 means a size that fits them.
+    """What a user says about the data.
 
-    ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
-    Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
-    ``drop``; an item may be several names with commas between them. A table that ``is_partial`` only contributes to
-    a common schema, so it may have a single class. ``split_by`` is a time column; the newest rows are tested.
-    Only rows that meet all criteria in ``where`` are used. ``event`` is a class of the label, and ``time`` the column
-    with the time to it. If the result ``is_draft`` of a schema, which the user will read, doubtful guesses are
-    warnings instead of errors, and a given ``schema`` is fitted again.
-
-    For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
-    converts an RGB Pillow image to the model's input. ``encoding`` is an existing model's, which the data gets.
+    Attributes:
+        label: The column to predict.
+        partition_by: The column that says whose data a row is.
+        schema: A file with the encoding.
+        size: The size of images in pixels; 0 means a size that fits them.
+        group_by: Rows with the same value in this column stay in one part.
+        drop: The columns not to learn from. An item may be several names with commas between them.
+        text: The column that a pretrained model reads. If it is empty, the column is found. None for other models.
+        is_partial: Whether the table only contributes to a common schema, so that it may have a single class.
+        encoding: An existing model's encoding, which the data gets.
+        encode_picture: Converts an RGB Pillow image to a pretrained model's input.
+        split_by: A time column. The newest rows are tested.
+        where: Eligibility criteria. Only rows that meet all of them are used.
+        event: The class of the label that is the event.
+        time: The column with the time to the event.
+        is_draft: Whether the result is the draft of a schema, which the user will read. Doubtful guesses are then
+            warnings instead of errors, and a given ``schema`` is fitted again.
     """
 
     label: str = ""
@@ -143,12 +155,12 @@ class DataOptions:
 def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
     """Return what a task's name says about its data. ``directory`` is the data directory."""
     return DataOptions(
-        task.label,
-        task.partition_by,
-        resolve(task.schema, directory) if task.schema else None,
-        int(task.size or 0),
-        task.group_by,
-        task.drop,
+        label=task.label,
+        partition_by=task.partition_by,
+        schema=resolve(task.schema, directory) if task.schema else None,
+        size=int(task.size or 0),
+        group_by=task.group_by,
+        drop=task.drop,
         text=task.text if is_pretrained(task.model) else None,
         split_by=task.split_by,
         where=task.where,
@@ -159,10 +171,15 @@ def build_data_options(task: TaskUri, directory: Path | None) -> DataOptions:
 
 @dataclass(frozen=True, eq=False)
 class TableRows:
-    """What became of each row of the ``whole`` table. ``groups`` names its site, if there are sites.
+    """What became of each row of a table.
 
-    ``eligible`` and the ``parts`` for training, validation and test are places in that table. ``where`` has the
-    criteria of eligibility, and ``split_by`` is the column that orders the parts, if any.
+    Attributes:
+        whole: All rows, as they were read.
+        eligible: The indices of the rows that meet the criteria.
+        parts: The indices of the rows for training, validation and test.
+        groups: The site of each row, if there are sites.
+        where: The criteria of eligibility.
+        split_by: The column that orders the parts, or an empty text.
     """
 
     whole: Table
@@ -175,11 +192,17 @@ class TableRows:
 
 @dataclass(frozen=True)
 class LoadedData:
-    """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people.
+    """Data that is ready to learn from.
 
-    ``notes`` say how the data was read. ``warnings`` say why results on it may mislead. ``training`` has the rows
-    for training, and ``rows`` has all, if the data is a table. The features of ``chats`` are their indices.
-    ``persons`` numbers the person of each chat for training, validation and test.
+    Attributes:
+        splits: The encoded examples for training, validation and test.
+        encoding: How they were encoded, as JSON data.
+        notes: Sentences that say how the data was read.
+        warnings: Sentences that say why results on it may mislead.
+        training: The rows for training, if the data is a table.
+        rows: What became of each row, if the data is a table.
+        chats: The chats, if the data is chats. The examples' features are indices into them.
+        persons: The number of each chat's person, for training, validation and test.
     """
 
     splits: Splits
@@ -195,69 +218,101 @@ class LoadedData:
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
     """Load a table, arrays, chats, a folder of such files (one per party), or images.
 
-    **Raises** DataError if the data is missing, damaged, or of another kind.
+    Args:
+        path: The file or folder.
+        data_options: What the user says about the data. Options that do not fit its kind are refused.
+
+    Returns:
+        The encoded examples, with their encoding and sentences about them.
+
+    Raises:
+        DataError: The data is missing, damaged, or of another kind.
     """
-    if chat_files := list_chat_files(path):
+    chat_files = list_chat_files(path)
+    if chat_files:
         return _load_chats(path, chat_files, data_options)
+
     left_out: list[str] = []
-    if (pictures := _list_pictures(path, data_options, left_out.append)) is not None:
+    pictures = _list_pictures(path, data_options, left_out.append)
+    if pictures is not None:
         _require_no_table_options(path, data_options)
         data = _load_pictures(path, pictures, data_options)
         return replace(data, notes=(*data.notes, *left_out))
+
     if is_arrow(path):
         table, given = build_table(path.name, read_arrow(path))
         return _load_table(table, data_options, given=given)
+
     files = list_files(path)
-    kinds = sorted({each.suffix.lower() for each in files})
+    kinds = sorted({file.suffix.lower() for file in files})
     if len(kinds) > 1:
         raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
     if kinds[0] == ".npz":
-        _require_no_table_options(path, data_options)
-        if data_options.encode_picture is not None:
-            raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
-        if data_options.partition_by:
-            raise DataError(f"{path.name} holds arrays, which have no columns; give each site its own file instead.")
-        if data_options.size:
-            raise DataError(f"{path.name} holds arrays, which are not scaled; leave out --image-size.")
+        _require_array_options(path, data_options)
         return _load_arrays(path.name, files, data_options.encoding)
-    if kinds[0] not in TABLES:
-        raise DataError(
-            f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
-            "or write a task for other data."
-        )
-    tables = [read_any_table(each) for each in files]
+    if kinds[0] in TABLES:
+        return _load_table_files(path, files, data_options)
+    raise DataError(
+        f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
+        "or write a task for other data."
+    )
+
+
+def _require_array_options(path: Path, data_options: DataOptions) -> None:
+    _require_no_table_options(path, data_options)
+    if data_options.encode_picture is not None:
+        raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
+    if data_options.partition_by:
+        raise DataError(f"{path.name} holds arrays, which have no columns; give each site its own file instead.")
+    if data_options.size:
+        raise DataError(f"{path.name} holds arrays, which are not scaled; leave out --image-size.")
+
+
+def _load_table_files(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
+    """Load one table, or a folder of tables. These are sites, unless their names say which part each is."""
+    tables = [read_any_table(file) for file in files]
     if path.is_file():
         return _load_table(tables[0], data_options)
+
     table = join_tables(path.name, tables)
-    named = [_find_part(file) for file in files]
-    if "train" not in named or "" in named:
+    parts = [_find_part(file) for file in files]
+    if "train" not in parts or "" in parts:
         return _load_table(table, data_options, by_file=True)
-    return _load_table(table, data_options, given=np.repeat(named, [len(each) for each in tables]))
+    return _load_table(table, data_options, given=np.repeat(parts, [len(each) for each in tables]))
 
 
 def _list_pictures(
     path: Path, data_options: DataOptions, note: Callable[[str], None] = lambda _: None
 ) -> list[ImageFile] | None:
-    """Return the images of a folder or of a Hugging Face dataset, or None for other data. **Raises** DataError."""
+    """Return the images of a folder or of a Hugging Face dataset, or None for other data."""
     files = list_files(path)
     sources = [path] if is_arrow(path) else files
     if sources and all(map(is_arrow, sources)) and has_pictures(sources[0]):
         if data_options.partition_by:
             raise DataError(f"The images in {path.name} cannot be divided by a column; leave out --partition-by.")
-        parts = [
-            replace(part, part=_find_part(source) or part.part) if source is not path else part
-            for source in sources
-            for part in read_arrow(source)
-        ]
-        pictures = list_arrow_pictures(parts, data_options.label)
-        if missing := sum(len(part.columns[min(part.images)]) for part in parts) - len(pictures):
-            note(f"left out: {missing} rows without an image or a class")
-        return pictures
+        return _list_dataset_pictures(path, sources, data_options.label, note)
+
     # Hugging Face's folders of images often have a table with this name.
     is_folder = path.is_dir() and not is_arrow(path) and all(file.stem == "metadata" for file in files)
     if not is_folder or (files and not any(map(is_picture, path.rglob("*")))):
         return None
     return list_folder(path, data_options.partition_by)
+
+
+def _list_dataset_pictures(
+    path: Path, sources: Sequence[Path], label: str, note: Callable[[str], None]
+) -> list[ImageFile]:
+    """Return the images in Arrow tables. The name of a file inside the folder ``path`` may say which part it is."""
+    parts = []
+    for source in sources:
+        named_part = "" if source is path else _find_part(source)
+        parts += [replace(table, part=named_part or table.part) for table in read_arrow(source)]
+
+    pictures = list_arrow_pictures(parts, label)
+    missing = sum(len(part.columns[min(part.images)]) for part in parts) - len(pictures)
+    if missing:
+        note(f"left out: {missing} rows without an image or a class")
+    return pictures
 
 
 def _find_part(file: Path) -> str:
@@ -273,15 +328,17 @@ def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
         raise DataError(f"{path.name} is not a table, but the model was trained on one; give it a table.")
     if data_options.schema is not None:
         raise DataError(f"{path.name} is not a table, so it cannot be encoded by a schema; leave out --schema.")
-    for option, value in (
-        ("--group-by", data_options.group_by),
-        ("--split-by", data_options.split_by),
-        ("--drop", data_options.drop),
-        ("--where", data_options.where),
-        ("--event", data_options.event),
-        ("--time", data_options.time),
-        ("--text", data_options.text),
-    ):
+
+    column_options = {
+        "--group-by": data_options.group_by,
+        "--split-by": data_options.split_by,
+        "--drop": data_options.drop,
+        "--where": data_options.where,
+        "--event": data_options.event,
+        "--time": data_options.time,
+        "--text": data_options.text,
+    }
+    for option, value in column_options.items():
         if value:
             raise DataError(f"{path.name} is not a table, so it has no columns; leave out {option}.")
 
@@ -289,70 +346,106 @@ def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
 def count_groups(path: Path, data_options: DataOptions) -> int:
     """Return how many groups have training data: values of a column, or files in a folder; 0 if there are no groups.
 
-    **Raises** DataError if the data cannot be read.
+    Raises:
+        DataError: The data cannot be read.
     """
     if not data_options.partition_by and not (path.is_dir() and list_files(path)):
         return 0
-    if (pictures := _list_pictures(path, data_options)) is not None:
+
+    pictures = _list_pictures(path, data_options)
+    if pictures is not None:
         return len({picture.site for picture in pictures} - {""})
+
     groups = load_own(path, data_options).splits.groups
     return 0 if groups is None else len(np.unique(groups))
 
 
 def count_examples(path: Path) -> int:
-    """Return the number of rows or images in all parts of the data. **Raises** DataError for any other kind of data."""
-    if (pictures := _list_pictures(path, DataOptions())) is not None:
+    """Return the number of rows or images in all parts of the data.
+
+    Raises:
+        DataError: The data cannot be read, or is of an unknown kind.
+    """
+    pictures = _list_pictures(path, DataOptions())
+    if pictures is not None:
         return len(pictures)
     if is_arrow(path) or all(file.suffix.lower() in TABLES for file in list_files(path)):
         return len(read_tables(path))
+
     splits = load_own(path, DataOptions()).splits
     return len(splits.train) + len(splits.validation) + len(splits.test)
 
 
 def list_files(path: Path) -> list[Path]:
-    """Return the tables or arrays in a folder, or the path itself if it is a file. **Raises** DataError."""
+    """Return the tables, arrays or chat files in a folder, or the path itself if it is a file.
+
+    Raises:
+        DataError: The path does not exist.
+    """
     if not path.exists():
         raise DataError(f"There is no file or folder {path}; check the path.")
-    if path.is_dir():
-        visible = list_visible(path)
-        files = [each for each in visible if each.suffix.lower() in (*TABLES, ".npz")]
-        chats = [each for each in visible if each.suffix.lower() == CHAT_FILE]
-        # Beside images, JSON lines describe them.
-        return files or (chats if chats and not any(map(is_picture, path.rglob("*"))) else [])
-    return [path]
+    if not path.is_dir():
+        return [path]
+
+    visible = list_visible(path)
+    files = [each for each in visible if each.suffix.lower() in (*TABLES, ".npz")]
+    if files:
+        return files
+
+    chats = [each for each in visible if each.suffix.lower() == CHAT_FILE]
+    # Beside images, JSON lines describe them.
+    return chats if chats and not any(map(is_picture, path.rglob("*"))) else []
 
 
 def list_chat_files(path: Path) -> list[Path]:
-    """Return the files of chats that a path means, or none for other data. **Raises** DataError."""
+    """Return the files of chats that a path means, or none for other data.
+
+    Raises:
+        DataError: The path does not exist.
+    """
     return [file for file in list_files(path) if file.suffix.lower() == CHAT_FILE]
 
 
 def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) -> LoadedData:
     """Load chats. The features are indices into ``chats``, and all labels are 0."""
     lines = read_chats(files)
+
+    # The files are either the parts of the data, or its sites.
     parts = {file.stem: _find_part(file) for file in files}
     is_divided = "train" in parts.values() and all(parts.values())
     given = np.array([parts[line.file] for line in lines]) if is_divided else None
     groups = np.array([line.file for line in lines]) if path.is_dir() and not is_divided else None
     if data_options.partition_by:
         groups = np.array(read_field(lines, data_options.partition_by))
+
     labels = np.zeros(len(lines), np.int64)
-    chosen, persons = _group_chats(lines, data_options.group_by)
-    if given is not None and (given != given[chosen][persons]).any():
+    firsts, persons = _group_chats(lines, data_options.group_by)
+    if given is not None and (given != given[firsts][persons]).any():
         raise DataError(f"{path.name} has a {data_options.group_by} in several parts; keep each in one file.")
-    divided = divide(labels[chosen], *(None if each is None else each[chosen] for each in (groups, given)))
-    rows = list_rows(persons, divided)
-    examples = Examples(np.arange(len(lines)), labels)
+    rows = list_rows(persons, divide(labels[firsts], _select(groups, firsts), _select(given, firsts)))
+
     notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
-    if plain := sum(line.chat.is_plain for line in lines):
+    plain = sum(line.chat.is_plain for line in lines)
+    if plain:
         notes.append(f"{plain} prompts and completions are plain texts, which get no chat template")
+
+    examples = Examples(np.arange(len(lines)), labels)
     return LoadedData(
-        build_splits([examples[part] for part in rows], rows, groups),
-        {"format": CHATS},
-        tuple(notes),
+        splits=build_splits([examples[part] for part in rows], rows, groups),
+        encoding={"format": CHATS},
+        notes=tuple(notes),
         chats=[line.chat for line in lines],
         persons=tuple(persons[part] for part in rows),
     )
+
+
+def _select(names: Names | None, rows: Indices) -> Names | None:
+    return None if names is None else names[rows]
+
+
+def _show_first(names: Sequence[str], limit: int) -> str:
+    """Return the first names with commas between them, and an ellipsis if there are more."""
+    return ", ".join(names[:limit]) + (", ..." if len(names) > limit else "")
 
 
 def _group_chats(lines: Sequence[ChatLine], group_by: str) -> tuple[Indices, Indices]:
@@ -365,34 +458,57 @@ def _group_chats(lines: Sequence[ChatLine], group_by: str) -> tuple[Indices, Ind
 def split_chats(
     source: Path, data_options: DataOptions, out: Path, parties: int, scheme: ShardScheme, seed: int
 ) -> Manifest:
-    """Write ``party-1.jsonl`` and so on like :func:`split_table`. The lines keep their texts."""
+    """Write ``party-1.jsonl`` and so on, and a manifest. The lines keep their texts.
+
+    Args:
+        source: The file of chats.
+        data_options: Names the field of the sites, and the field whose chats go to one party.
+        out: The new directory. If anything fails, it is not created.
+        parties: The number of files.
+        scheme: How to divide the chats.
+        seed: Determines all random draws.
+
+    Returns:
+        The manifest that was written.
+
+    Raises:
+        UsageError: ``out`` exists and is not empty, or the chats cannot be read or divided by ``scheme``.
+    """
     require_new(out)
     lines = read_chats([source])
+
     chosen, persons = _group_chats(lines, data_options.group_by)
     groups = np.array(read_field(lines, data_options.partition_by))[chosen] if data_options.partition_by else None
     shards = list_rows(persons, assign_indices(np.zeros(len(chosen), np.int64), parties, scheme, seed, groups))
+
     files = []
     with new_directory(out) as partial:
         for number, rows in enumerate(shards, 1):
             content = "".join(f"{lines[row].text}\n" for row in rows).encode()
             files.append(PartyFile(f"party-{number}{CHAT_FILE}", len(rows), sha256(content).hexdigest()))
             (partial / files[-1].file).write_bytes(content)
+
         manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
         write_manifest(manifest, partial)
     return manifest
 
 
 def describe_left_out(path: Path) -> list[str]:
-    """Return a warning if a folder of tables or arrays has further data that is not read. **Raises** DataError."""
+    """Return a warning if a folder of tables or arrays has further data that is not read.
+
+    Raises:
+        DataError: The path does not exist.
+    """
     files = list_files(path)
     if not path.is_dir() or not files:
         return []
+
     names = [each.name for each in list_visible(path) if each not in files and _looks_like_data(each)]
     if not names:
         return []
     return [
-        f"Left out of {path}: {', '.join(names[:10])}{', ...' if len(names) > 10 else ''}. To use such data, save it "
-        f"directly in this folder as {files[0].suffix.lower()} files."
+        f"Left out of {path}: {_show_first(names, 10)}. To use such data, save it directly in this folder as "
+        f"{files[0].suffix.lower()} files."
     ]
 
 
@@ -409,7 +525,11 @@ def _looks_like_data(path: Path) -> bool:
 
 
 def read_tables(path: Path) -> Table:
-    """Return the rows of a table, or of all tables in a folder, for a model of tables. **Raises** DataError."""
+    """Return the rows of a table, or of all tables in a folder, for a model of tables.
+
+    Raises:
+        DataError: There is no table, one is damaged, or their columns differ.
+    """
     files = list_files(path)
     tables = [read_any_table(file) for file in ([path] if is_arrow(path) else files)]
     if not tables:
@@ -417,60 +537,142 @@ def read_tables(path: Path) -> Table:
     return join_tables(path.name, tables)
 
 
+@dataclass(frozen=True, eq=False)
+class _Cohort:
+    """The rows of a table that meet the criteria and have a label.
+
+    Attributes:
+        whole: All rows, as they were read.
+        table: The rows of the cohort.
+        labels: Their class numbers or targets, of shape (N,).
+        groups: Their sites, if there are sites.
+        given: The part that the files prescribe for each, if they do.
+    """
+
+    whole: Table
+    table: Table
+    labels: npt.NDArray[Any]
+    groups: Names | None
+    given: Names | None
+
+
+class _Division(NamedTuple):
+    """The ``rows`` for training, validation and test, ``notes`` on how they were chosen, and ``warnings``."""
+
+    rows: list[Indices]
+    notes: list[str]
+    warnings: list[str]
+
+
 def _load_table(
     whole: Table, data_options: DataOptions, *, by_file: bool = False, given: Names | None = None
 ) -> LoadedData:
+    """Choose, divide and encode the rows. With ``by_file`` each file is a site, and ``given`` has each row's part."""
     if data_options.size:
         raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
+
     schema = _find_schema(whole, data_options)
     known = schema or _guess_outcome(whole, data_options)
-    label = known.label
-    name = label.name
-    eligible, rows_eligible = select_eligible(whole, data_options.where, known)
-    table, labelled = drop_unlabelled(eligible, label, known.time)
-    rows_kept = np.array(rows_eligible)[labelled]
+    eligible, eligible_rows = select_eligible(whole, data_options.where, known)
+    table, labelled = drop_unlabelled(eligible, known.label, known.time)
+    included_rows = np.array(eligible_rows)[labelled]
+
     all_groups = _find_groups(whole, data_options.partition_by)
-    all_groups = np.array(whole.files) if by_file and all_groups is None else all_groups
-    groups = None if all_groups is None else all_groups[rows_kept]
-    given = None if given is None else given[rows_kept]
-    excluded = _list_excluded(table, name, data_options, schema)
+    if all_groups is None and by_file:
+        all_groups = np.array(whole.files)
+    excluded = _list_excluded(table, known.label.name, data_options, schema)
+
     # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
-    labels = TableEncoding(label, ()).encode_labels(table)
+    labels = TableEncoding(known.label, ()).encode_labels(table)
+    cohort = _Cohort(whole, table, labels, _select(all_groups, included_rows), _select(given, included_rows))
     group_by, warnings = _choose_grouping(table, data_options.group_by, schema)
-    split_by = data_options.split_by or (schema.split_by if schema else "")
-    chosen = replace(
-        data_options, label=name, group_by=group_by, split_by=split_by, time=known.time.name if known.time else ""
+    options = replace(
+        data_options,
+        label=known.label.name,
+        group_by=group_by,
+        split_by=data_options.split_by or (schema.split_by if schema else ""),
+        time=known.time.name if known.time else "",
     )
-    rows, division, doubts = _divide_table(table, chosen, labels, groups, given)
-    warnings += doubts
-    training = table.select(rows[0].tolist())
+    division = _divide_table(cohort, options)
+    training = table.select(division.rows[0].tolist())
+
     if schema is None:
-        require_same_spelling(table, label, labels)
-        if given is not None:
-            require_trained_classes(table, label, labels, rows[0], rows[1:])
-        columns = _guess_columns(table, known, data_options, excluded)
-        schema = replace(fit_encoding(label, columns, training), split_by=split_by)
-        questions = list_questions(whole, table, schema)
-        require_no_questions([] if data_options.is_draft else questions)
-        warnings += questions + compare_files(table, schema, labels)
-    elif data_options.text and data_options.text != schema.text:
-        raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
+        schema, doubts = _guess_schema(cohort, division, training, known, options, excluded)
     else:
-        schema = refit_encoding(schema, training) if data_options.is_draft else schema
-        origin = "the schema" if data_options.schema else "the model's first data"
-        warnings += _compare_with_known(table, schema, origin, labels, rows[0])
-        warnings += describe_suspected_codes(table, schema, data_options.where)
-    parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
-    splits = build_splits(parts, rows, groups)
-    notes = (*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division)
-    if data_options.where:
-        notes += (f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(data_options.where)}",)
-    if groups is not None and all_groups is not None and len(emptied := np.setdiff1d(all_groups, groups)):
-        warnings.append(f"No row of {', '.join(emptied[:10])} is eligible and has a {name}, so no trainer gets any.")
-    places = TableRows(
-        whole, np.array(rows_eligible), tuple(rows_kept[part] for part in rows), all_groups, chosen.where, split_by
+        schema, doubts = _apply_schema(cohort, training, schema, options)
+    parts = [schema.encode_examples(table.select(rows.tolist())) for rows in division.rows]
+
+    notes = [*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division.notes]
+    if options.where:
+        notes.append(f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(options.where)}")
+    warnings += division.warnings + doubts + _describe_emptied_groups(all_groups, cohort.groups, options.label)
+
+    return LoadedData(
+        splits=build_splits(parts, division.rows, cohort.groups),
+        encoding=schema.to_json(),
+        notes=tuple(notes),
+        warnings=tuple(warnings),
+        training=training,
+        rows=TableRows(
+            whole=whole,
+            eligible=np.array(eligible_rows),
+            parts=tuple(included_rows[rows] for rows in division.rows),
+            groups=all_groups,
+            where=options.where,
+            split_by=options.split_by,
+        ),
     )
-    return LoadedData(splits, schema.to_json(), notes, tuple(warnings), training, places)
+
+
+def _guess_schema(
+    cohort: _Cohort,
+    division: _Division,
+    training: Table,
+    known: TableEncoding,
+    options: DataOptions,
+    excluded: Mapping[str, str],
+) -> tuple[TableEncoding, list[str]]:
+    """Return the encoding that the cells suggest, fitted to the training rows, and warnings."""
+    table = cohort.table
+    require_same_spelling(table, known.label, cohort.labels)
+    if cohort.given is not None:
+        train_rows, *other_rows = division.rows
+        require_trained_classes(table, known.label, cohort.labels, train_rows, other_rows)
+
+    columns = _guess_columns(table, known, options, excluded)
+    schema = replace(fit_encoding(known.label, columns, training), split_by=options.split_by)
+
+    questions = list_questions(cohort.whole, table, schema)
+    if not options.is_draft:
+        require_no_questions(questions)
+    return schema, questions + compare_files(table, schema, cohort.labels)
+
+
+def _apply_schema(
+    cohort: _Cohort, training: Table, schema: TableEncoding, options: DataOptions
+) -> tuple[TableEncoding, list[str]]:
+    """Return a given encoding, fitted again if it is a draft, and warnings about files that disagree with it."""
+    if options.text and options.text != schema.text:
+        raise DataError(f"The schema does not have {options.text!r} as its text; leave out --text.")
+    if options.is_draft:
+        schema = refit_encoding(schema, training)
+
+    origin = "the schema" if options.schema else "the model's first data"
+    warnings = compare_with_schema(cohort.table, schema, origin)
+    if warnings and is_fitted_to(schema, training):  # it was made from these files, so compare them with each other
+        warnings = compare_files(cohort.table, schema, cohort.labels)
+    return schema, warnings + describe_suspected_codes(cohort.table, schema, options.where)
+
+
+def _describe_emptied_groups(all_groups: Names | None, groups: Names | None, label: str) -> list[str]:
+    """Return a warning if sites have no row in the cohort."""
+    if all_groups is None or groups is None:
+        return []
+
+    emptied = np.setdiff1d(all_groups, groups)
+    if not len(emptied):
+        return []
+    return [f"No row of {', '.join(emptied[:10])} is eligible and has a {label}, so no trainer gets any."]
 
 
 def _guess_outcome(whole: Table, options: DataOptions) -> TableEncoding:
@@ -478,21 +680,30 @@ def _guess_outcome(whole: Table, options: DataOptions) -> TableEncoding:
     name = options.label or ("label" if "label" in whole.columns else "")
     columns = {column.name: column for column in guess_compared_columns(whole, options.where)}
     if options.time:
-        if options.time not in whole.columns:
-            raise DataError(
-                f"{whole.name} has no column {options.time!r}{suggest(options.time, whole.columns)} Correct --time."
-            )
-        if options.time in (name, options.partition_by) or options.text is not None:
-            raise DataError("--time needs a column of its own, and a model that is not pretrained; correct it.")
-        written = recognise_kind(whole, options.time)
-        if written.kind == "date":
-            raise DataError(f"The column {options.time!r} has dates; give --time a duration, such as days since entry.")
-        time = Column(options.time, "time", format=HOURS if written.format == HOURS else "")
-        columns[options.time] = guess_codes(time, whole)
+        columns[options.time] = _guess_time_column(whole, name, options)
     known = TableEncoding(Label(""), tuple(columns.values()))
-    label = guess_label(select_eligible(whole, options.where, known)[0], name, is_partial=options.is_partial)
+
+    eligible, _ = select_eligible(whole, options.where, known)
+    label = guess_label(eligible, name, is_partial=options.is_partial)
     label = choose_event(label, options.event, has_time=bool(options.time), is_partial=options.is_partial)
     return replace(known, label=label)
+
+
+def _guess_time_column(whole: Table, label: str, options: DataOptions) -> Column:
+    """Return the column that ``--time`` names, with its format and its likely codes."""
+    if options.time not in whole.columns:
+        raise DataError(
+            f"{whole.name} has no column {options.time!r}{suggest(options.time, whole.columns)} Correct --time."
+        )
+    if options.time in (label, options.partition_by) or options.text is not None:
+        raise DataError("--time needs a column of its own, and a model that is not pretrained; correct it.")
+
+    written = recognise_kind(whole, options.time)
+    if written.kind == "date":
+        raise DataError(f"The column {options.time!r} has dates; give --time a duration, such as days since entry.")
+
+    time = Column(options.time, "time", format=HOURS if written.format == HOURS else "")
+    return guess_codes(time, whole)
 
 
 def _guess_columns(
@@ -503,11 +714,13 @@ def _guess_columns(
     unused = {options.partition_by: "says whose data it is", **excluded}
     text = options.text
     guessed = recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
+
     columns = {column.name: column for column in guessed}
     for first in known.columns:
         if first.kind == "time":
             columns[first.name] = first
-        elif (column := columns.get(first.name)) is not None:
+        elif first.name in columns:
+            column = columns[first.name]
             # Criteria can leave so few different ages that they look like codes.
             base = first if column.kind == "category" and first.kind == "number" else column
             missing = tuple(dict.fromkeys((*first.missing, *column.missing)))
@@ -515,35 +728,47 @@ def _guess_columns(
     return list(columns.values())
 
 
-def _divide_table(
-    table: Table, options: DataOptions, labels: npt.NDArray[Any], groups: Names | None, given: Names | None
-) -> tuple[list[Indices], list[str], list[str]]:
-    """Return the rows for training, validation and test, notes on how they were chosen, and warnings."""
-    others = [column for column in table.columns if column not in (options.label, options.time, options.partition_by)]
+def _divide_table(cohort: _Cohort, options: DataOptions) -> _Division:
+    """Divide the rows by time, by person or at random, and warn if the test results may be too good."""
+    table = cohort.table
     notes = []
     warnings = []
     if options.split_by:
-        rows, periods = _divide_periods(table, options, given)
+        rows, periods = _divide_periods(table, options, cohort.given)
         notes.append(periods)
-        if groups is not None and len(late := np.setdiff1d(groups, groups[rows[0]])):
-            warnings.append(f"All rows of {', '.join(late[:10])} are too new for training, so no trainer gets them.")
+        warnings += _describe_late_groups(cohort.groups, rows[0])
     elif options.group_by:
-        rows = _divide_persons(table, options.group_by, labels, groups, given)
+        rows = _divide_persons(cohort, options.group_by)
     else:
-        rows = divide(labels, groups, given)
+        rows = divide(cohort.labels, cohort.groups, cohort.given)
     if options.time:
         rows = list(map(shuffle_for_survival, rows))
+
+    others = [column for column in table.columns if column not in (options.label, options.time, options.partition_by)]
     if options.group_by:
         persons = number_persons(table, options.group_by)
         train, validation, test = (len(np.unique(persons[part])) for part in rows)
         sizes = f"{train} in training, {validation} in validation, {test} in the test"
         notes.append(f"each {options.group_by} is in one part: {sizes}")
     else:
-        warnings += describe_repeated_ids(table, others, labels, rows[0], rows[2])
-    if not options.split_by and (given is None or "test" not in given):
-        has_groups = bool(options.group_by or warnings) or groups is not None
-        warnings += describe_time_order(table, others, labels, has_groups=has_groups)
-    return rows, notes, warnings
+        warnings += describe_repeated_ids(table, others, cohort.labels, train=rows[0], test=rows[2])
+
+    has_random_test = not options.split_by and (cohort.given is None or "test" not in cohort.given)
+    if has_random_test:
+        has_groups = bool(options.group_by or warnings) or cohort.groups is not None
+        warnings += describe_time_order(table, others, cohort.labels, has_groups=has_groups)
+    return _Division(rows, notes, warnings)
+
+
+def _describe_late_groups(groups: Names | None, train: Indices) -> list[str]:
+    """Return a warning if a split by time leaves sites without training rows."""
+    if groups is None:
+        return []
+
+    late = np.setdiff1d(groups, groups[train])
+    if not len(late):
+        return []
+    return [f"All rows of {', '.join(late[:10])} are too new for training, so no trainer gets them."]
 
 
 def shuffle_for_survival(rows: Indices) -> Indices:
@@ -557,6 +782,7 @@ def _divide_periods(table: Table, options: DataOptions, given: Names | None) -> 
         raise DataError(
             f"The column {options.split_by!r} of {table.name} is the label; give --split-by another column."
         )
+
     times = read_times(table, options.split_by)
     deciding = times
     if options.group_by:
@@ -566,6 +792,7 @@ def _divide_periods(table: Table, options: DataOptions, given: Names | None) -> 
         firsts = np.full(persons.max() + 1, np.inf)
         np.minimum.at(firsts, persons, times)
         deciding = firsts[persons]
+
     rows = divide_by_time(deciding, _HELD_BACK, given)
     return rows, describe_periods(table, options.split_by, times, rows)
 
@@ -575,6 +802,7 @@ def _choose_grouping(table: Table, asked: str, schema: TableEncoding | None) -> 
     known = "" if schema is None else schema.group_by
     if not known or asked == known:
         return asked, []
+
     origin = f"The encoding was made with --group-by {known!r}"
     if asked:
         return asked, [f"{origin}, but the rows are divided by {asked!r}; leave out --group-by to keep the former."]
@@ -586,18 +814,8 @@ def _choose_grouping(table: Table, asked: str, schema: TableEncoding | None) -> 
     return known, []
 
 
-def _compare_with_known(
-    table: Table, known: TableEncoding, origin: str, labels: npt.NDArray[Any], training: Indices
-) -> list[str]:
-    """Return warnings about files that disagree with an encoding, or with each other if it was made from them."""
-    warnings = compare_with_schema(table, known, origin)
-    if warnings and is_fitted_to(known, table.select(training.tolist())):
-        return compare_files(table, known, labels)
-    return warnings
-
-
 def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
-    """Return the encoding that a schema or an existing model prescribes, or None. **Raises** DataError."""
+    """Return the encoding that a schema or an existing model prescribes, or None."""
     schema = None if data_options.schema is None else read_schema(data_options.schema, is_draft=data_options.is_draft)
     if data_options.encoding is not None:
         if data_options.encoding.get("format") == ARRAYS:
@@ -606,6 +824,7 @@ def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | Non
         if schema not in (None, known):
             raise DataError(f"The model was trained with another schema than {data_options.schema}; use its schema.")
         schema = known
+
     if schema is not None and data_options.label not in ("", schema.label.name):
         raise DataError(f"The encoding predicts {schema.label.name!r}, not {data_options.label!r}; leave out --label.")
     if schema is not None:
@@ -614,23 +833,29 @@ def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | Non
 
 
 def require_same_outcome(schema: TableEncoding, event: str, time: str) -> None:
-    """Check that ``--event`` and ``--time``, if they are given, agree with a schema. **Raises** DataError."""
-    if event not in ("", *schema.label.classes[-1:]) or time not in ("", schema.time and schema.time.name):
+    """Check that ``--event`` and ``--time``, if they are given, agree with a schema.
+
+    Raises:
+        DataError: The schema has another event or time.
+    """
+    has_other_event = event and event not in schema.label.classes[-1:]
+    has_other_time = time and (schema.time is None or schema.time.name != time)
+    if has_other_event or has_other_time:
         raise DataError(f"The schema predicts {schema.describe_outcome()}; edit it, and leave out --event and --time.")
 
 
 def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: TableEncoding | None) -> dict[str, str]:
     """Return the columns that ``drop`` and ``group_by`` keep from the model, each with the reason.
 
-    **Raises** DataError if one of them does not exist, is the label, or is an input according to the schema.
+    A column is refused if it does not exist, is the label, or is an input according to the schema.
     """
-    options = {
-        name: "--drop"
-        for item in data_options.drop
-        for name in ([item] if item in table.columns else map(str.strip, item.split(",")))
-    }
+    options: dict[str, str] = {}
+    for item in data_options.drop:
+        names = [item] if item in table.columns else map(str.strip, item.split(","))  # a name may contain a comma
+        options |= dict.fromkeys(names, "--drop")
     if data_options.group_by:
         options[data_options.group_by] = "--group-by"
+
     inputs = [] if schema is None else schema.inputs
     for name, option in options.items():
         if name not in table.columns:
@@ -645,37 +870,42 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
                 f"The schema lets the model learn from the column {name!r}, which {option} forbids; write the schema "
                 f"with flobc data describe {option} {name!r}."
             )
+
     return {name: GROUPED if option == "--group-by" else f"named by {option}" for name, option in options.items()}
 
 
-def _divide_persons(
-    table: Table, column: str, labels: npt.NDArray[Any], groups: Names | None, given: Names | None
-) -> list[Indices]:
+def _divide_persons(cohort: _Cohort, column: str) -> list[Indices]:
     """Return the rows of each part like :func:`divide`, but divide the values of ``column`` instead of rows."""
-    persons = number_persons(table, column)
-    if given is not None:
-        require_one_part(table, column, persons, given)
-    chosen = find_representatives(persons, labels)
-    free = len(chosen) if given is None else int(np.count_nonzero(given[chosen] == "train"))
+    persons = number_persons(cohort.table, column)
+    if cohort.given is not None:
+        require_one_part(cohort.table, column, persons, cohort.given)
+
+    chosen = find_representatives(persons, cohort.labels)
+    given = _select(cohort.given, chosen)
+    free = len(chosen) if given is None else int(np.count_nonzero(given == "train"))
     if not int(free * _HELD_BACK):
         raise DataError(
-            f"The column {column!r} of {table.name} has {free} different values to divide, too few to train, validate "
-            "and test; give --group-by a column with at least 5."
+            f"The column {column!r} of {cohort.table.name} has {free} different values to divide, too few to train, "
+            "validate and test; give --group-by a column with at least 5."
         )
-    parts = divide(labels[chosen], None if groups is None else groups[chosen], None if given is None else given[chosen])
-    return list_rows(persons, parts)
+
+    return list_rows(persons, divide(cohort.labels[chosen], _select(cohort.groups, chosen), given))
 
 
 def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
     """Return the encoding in a file that ``flobc data describe`` wrote. A draft will be fitted again.
 
-    **Raises** DataError.
+    Raises:
+        DataError: The file is not a schema, or a column whose kind was edited has not been fitted again.
     """
     try:
         schema = read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
     except (OSError, ValueError) as error:
         raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
-    for column in () if is_draft else schema.columns:
+    if is_draft:
+        return schema
+
+    for column in schema.columns:
         has_moments = (column.mean, column.scale) != (0, 1)
         lacks_values = column.kind == "category" and not column.values and (has_moments or column.why)
         if lacks_values or (column.kind == "number" and column.values and not has_moments):
@@ -688,7 +918,7 @@ def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
 
 def build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
     """Return training, validation and test data with their groups. ``rows`` are each part's places in ``groups``."""
-    train, validation, test = (None if groups is None else groups[part] for part in rows)
+    train, validation, test = (_select(groups, part) for part in rows)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
 
 
@@ -703,41 +933,59 @@ def _find_groups(table: Table, column: str) -> Names | None:
 
 
 def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> Sequence[str]:
+    """Return notes on what is predicted, and on the rows and columns that the model does not get as they are."""
+    notes = _describe_prediction(whole.name, encoding, labels)
     label = encoding.label
-    count = "1 class" if len(label.classes) == 1 else f"{len(label.classes)} classes"
-    what = f"{count} ({', '.join(label.classes[:5])}{', ...' if len(label.classes) > 5 else ''})"
-    notes = [f"{whole.name}: {len(table)} examples; predicts {label.name}, {what if label.classes else 'a number'}"]
-    if encoding.time is not None:
-        events = np.count_nonzero(labels == len(label.classes) - 1)
-        notes = [f"{whole.name}: {len(table)} examples, {events} events; predicts {encoding.describe_outcome()}"]
-    elif len(label.classes) == 2:
-        notes.append(f"the event is {label.classes[1]!r}{'' if label.event else ', by its place; --event chooses it'}")
-    if coded := [column.name for column in encoding.columns if _has_numbered_values(column)]:
-        notes.append(f"codes, not quantities: {', '.join(coded[:10])}{', ...' if len(coded) > 10 else ''}")
-    share, frequent = find_most_frequent(labels) if label.classes and encoding.time is None else (0.0, 0)
-    if share > UNBALANCED:
-        notes.append(
-            f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
-            f"accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
-        )
+
+    coded = [column.name for column in encoding.columns if _has_numbered_values(column)]
+    if coded:
+        notes.append(f"codes, not quantities: {_show_first(coded, 10)}")
+
+    if label.classes and encoding.time is None:
+        share, frequent = find_most_frequent(labels)
+        if share > UNBALANCED:
+            notes.append(
+                f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
+                f"accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
+            )
+
     if encoding.text is not None:
         notes.append(f"the model reads the column {encoding.text}")
     if len(table) < len(whole):
         timed = f" or {encoding.time.name}" if encoding.time else ""
         notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}{timed}")
+
     unused = [
         f"{column.name} ({column.why})" for column in encoding.columns if column.why and column.name in table.columns
     ]
-    return [*notes, f"not learnt from: {', '.join(unused)}"] if unused else notes
+    if unused:
+        notes.append(f"not learnt from: {', '.join(unused)}")
+    return notes
+
+
+def _describe_prediction(name: str, encoding: TableEncoding, labels: npt.NDArray[Any]) -> list[str]:
+    label = encoding.label
+    if encoding.time is not None:
+        events = np.count_nonzero(labels == len(label.classes) - 1)
+        return [f"{name}: {len(labels)} examples, {events} events; predicts {encoding.describe_outcome()}"]
+
+    count = "1 class" if len(label.classes) == 1 else f"{len(label.classes)} classes"
+    target = f"{count} ({_show_first(label.classes, 5)})" if label.classes else "a number"
+    notes = [f"{name}: {len(labels)} examples; predicts {label.name}, {target}"]
+
+    if len(label.classes) == 2:
+        hint = "" if label.event else ", by its place; --event chooses it"
+        notes.append(f"the event is {label.classes[1]!r}{hint}")
+    return notes
 
 
 def _has_numbered_values(column: Column) -> bool:
-    """Two values give the same model as a category and as a number."""
+    """Return whether a category has more than two numbers as values. With two, a number gives the same model."""
     return column.kind == "category" and np.isfinite(parse_numbers(column.values)).sum() > 2
 
 
 def find_most_frequent(labels: npt.NDArray[Any]) -> tuple[float, int]:
-    """Return the share of the most frequent class, and its number. **Shapes**: ``labels`` (N,)."""
+    """Return the share of the most frequent class in labels of shape (N,), and its number."""
     counts = np.bincount(labels)
     return float(counts.max() / len(labels)), int(counts.argmax())
 
@@ -745,34 +993,48 @@ def find_most_frequent(labels: npt.NDArray[Any]) -> tuple[float, int]:
 def split_table(
     source: Path, data_options: DataOptions, out: Path, parties: int, scheme: ShardScheme, seed: int
 ) -> Manifest:
-    """Write ``party-1.csv``, ``party-2.csv`` and so on, and a manifest, to the new directory ``out``.
+    """Write ``party-1.csv``, ``party-2.csv`` and so on, and a manifest. The rows keep their texts and columns.
 
-    The rows keep their texts, and the files have the columns of ``source``. Rows with the same value in the column
-    ``group_by`` go to one party. If anything fails, ``out`` is not created.
-    **Raises** the errors of :func:`~flobc.learning.data.party_files.split_to_directory`.
+    Args:
+        source: The table.
+        data_options: Names the label, the column of the sites, and the column whose rows go to one party.
+        out: The new directory. If anything fails, it is not created.
+        parties: The number of files.
+        scheme: How to divide the rows.
+        seed: Determines all random draws.
+
+    Returns:
+        The manifest that was written.
+
+    Raises:
+        UsageError: ``out`` exists and is not empty, or the table cannot be read or divided by ``scheme``.
     """
     require_new(out)
     whole = read_any_table(source)
     name = data_options.label or "label"
+
     # Rows with a word such as "unknown" stay, because a schema may make it a class.
     is_number = not guess_label(whole, name).classes
     table, _ = drop_unlabelled(whole, Label(name, () if is_number else tuple(set(whole.columns[name]))))
     labels = TableEncoding(Label(name) if is_number else recognise_label(table, name), ()).encode_labels(table)
+
     groups = _find_groups(table, data_options.partition_by)
     if data_options.group_by:
-        _list_excluded(table, name, data_options, None)
+        _list_excluded(table, name, data_options, schema=None)  # refuses a wrong column
         persons = number_persons(table, data_options.group_by)
         chosen = find_representatives(persons, labels)
-        assigned = assign_indices(labels[chosen], parties, scheme, seed, None if groups is None else groups[chosen])
+        assigned = assign_indices(labels[chosen], parties, scheme, seed, _select(groups, chosen))
         shards = list_rows(persons, assigned)
     else:
         shards = assign_indices(labels, parties, scheme, seed, groups)
+
     files = []
     with new_directory(out) as partial:
         for number, rows in enumerate(shards, 1):
             path = partial / f"party-{number}.csv"
             write_table(table.select(rows.tolist()), path)
             files.append(PartyFile(path.name, len(rows), sha256(path.read_bytes()).hexdigest()))
+
         manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
         write_manifest(manifest, partial)
     return manifest
@@ -781,25 +1043,37 @@ def split_table(
 def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names | None = None) -> list[Indices]:
     """Return the rows for training, validation and test. Each class of each group is represented evenly.
 
-    ``given`` says for each row to which part it belongs already: ``train``, ``validation`` or ``test``. Parts without a
-    row are taken from ``train``.
+    Args:
+        labels: The label of each row, of shape (N,) or (N, ...).
+        groups: The site of each row, if there are sites.
+        given: The part to which each row belongs already: ``train``, ``validation`` or ``test``. Parts without a row
+            are taken from ``train``.
 
-    **Raises** DataError if there are too few rows.
+    Raises:
+        DataError: There are too few rows.
     """
     classes = find_classes(labels)
     strata = np.zeros(len(labels), dtype=np.int64) if classes is None else classes
     if groups is not None:
-        strata = strata + (strata.max() + 1) * np.unique(groups, return_inverse=True)[1]
-    fixed = {part: np.flatnonzero(given == part) for part in ("validation", "test")} if given is not None else {}
-    taken = {part: rows for part, rows in fixed.items() if len(rows)}
-    free = np.setdiff1d(np.arange(len(labels)), np.concatenate([np.empty(0, np.int64), *taken.values()]))
+        _, group_numbers = np.unique(groups, return_inverse=True)
+        strata = strata + (strata.max() + 1) * group_numbers
+
+    prescribed = {}
+    free = np.arange(len(labels))
+    for part in ("validation", "test"):
+        if given is not None and part in given:
+            prescribed[part] = np.flatnonzero(given == part)
+            free = np.setdiff1d(free, prescribed[part])
+
     held_back = int(len(free) * _HELD_BACK)
     if not held_back:
         raise DataError(f"{len(free)} examples are too few to train, validate and test; give hundreds, at least 5.")
-    sizes = [0 if part in taken else held_back for part in ("validation", "test")]
+
+    # The features are the row numbers, so that they can be read from the parts.
+    sizes = [0 if part in prescribed else held_back for part in ("validation", "test")]
     parts = split_stratified(Examples(free, strata[free]), (len(free) - sum(sizes), *sizes))
     train, validation, test = (np.sort(np.asarray(part.features)) for part in parts)
-    return [train, taken.get("validation", validation), taken.get("test", test)]
+    return [train, prescribed.get("validation", validation), prescribed.get("test", test)]
 
 
 def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | None) -> LoadedData:
@@ -809,20 +1083,25 @@ def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | No
     shape = next(iter(shapes))
     if len(shapes) > 1 or shape is None or len(shape) not in (1, 2, 3):
         raise DataError(f"{name} should hold rows of numbers, or images of one size; write a task for other data.")
+
     examples = concatenate(parts)
     values = np.asarray(examples.features)
-    values = values[:, None] if values.ndim == 3 else values  # images without channels
+    if values.ndim == 3:  # images without channels
+        values = values[:, None]
     groups = np.repeat([file.stem for file in files], [len(part) for part in parts]) if len(files) > 1 else None
     rows = divide(examples.labels, groups)
+
     if known is not None:
         if list(values.shape[1:]) != known["shape"] or "mean" not in known:
             raise DataError(f"{name} has examples of shape {values.shape[1:]}, but the model needs {known['shape']}.")
         if "classes" in known:
             labels = number_classes(name, examples.labels.astype(str), known["classes"])
         else:
-            labels = ((examples.labels - known["target"][0]) / known["target"][1]).astype(np.float32)
+            target_mean, target_scale = known["target"]
+            labels = ((examples.labels - target_mean) / target_scale).astype(np.float32)
         return _standardise(name, Examples(values, labels), dict(known), rows, groups)
-    # one mean for all pixels of an image, but one for each column of a table
+
+    # One mean for all pixels of an image, but one for each column of a table.
     axis = 0 if values.ndim == 2 else None
     training = values[rows[0]].astype(np.float64)
     mean = np.round(training.mean(axis), 6)
@@ -833,10 +1112,20 @@ def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | No
 
 
 def number_classes(name: str, found: npt.NDArray[np.str_], classes: Sequence[str]) -> npt.NDArray[np.int64]:
-    """Return the number of each example's class. **Raises** DataError if ``classes`` lack one."""
+    """Return the number of each example's class.
+
+    Args:
+        name: The name of the data, for the message.
+        found: The name of each example's class.
+        classes: The model's classes, in the order of their numbers.
+
+    Raises:
+        DataError: An example has another class.
+    """
     names, places = np.unique(found, return_inverse=True)
-    for unknown in sorted(set(names.tolist()) - set(classes)):
-        raise DataError(f"{name} has the class {unknown!r}, but the model knows only {', '.join(classes[:10])}.")
+    unknown = set(names.tolist()) - set(classes)
+    if unknown:
+        raise DataError(f"{name} has the class {min(unknown)!r}, but the model knows only {', '.join(classes[:10])}.")
     return np.array([classes.index(each) for each in names.tolist()], np.int64)[places].reshape(found.shape)
 
 
@@ -848,6 +1137,7 @@ def _encode_targets(labels: npt.NDArray[Any], training: Indices) -> tuple[npt.ND
     values, places = np.unique(labels, return_inverse=True)
     if labels.dtype.kind == "i" and 2 * len(values) <= len(labels):
         return places.reshape(labels.shape).astype(np.int64), {"classes": [str(value) for value in values.tolist()]}
+
     targets = labels[training].astype(np.float64)
     mean, scale = (float(f"{value:.6g}") for value in (targets.mean(), targets.std()))
     scale = scale or 1.0
@@ -861,6 +1151,7 @@ def _standardise(
     values = np.asarray(examples.features)
     encoding = {"format": ARRAYS, "shape": list(values.shape[1:]), **encoding}
     scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
+
     encoded = Examples(scaled, examples.labels)
     splits = build_splits([encoded[part] for part in rows], rows, groups)
     return LoadedData(splits, encoding, (_describe_arrays(name, len(values), encoding),))
@@ -868,7 +1159,7 @@ def _standardise(
 
 def _describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:
     classes = encoding.get("classes", [])
-    what = f"{len(classes)} classes ({', '.join(classes[:5])}{', ...' if len(classes) > 5 else ''})"
+    what = f"{len(classes)} classes ({_show_first(classes, 5)})"
     size = "x".join(map(str, encoding["shape"]))
     return f"{name}: {count} examples of {size} values; predicts {what if classes else 'a number'}"
 
@@ -883,22 +1174,22 @@ def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOp
         raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
     if known is not None and data_options.size not in (0, known["shape"][-1]):
         raise DataError(f"The model was trained on images of {known['shape'][-1]} pixels; leave out --image-size.")
+
     classes = known["classes"] if known else sorted({picture.label for picture in listed})
-    warnings = (
-        tuple(list_image_warnings(path, listed))
-        if all(isinstance(each.source, Path) for each in listed) and path.is_dir()
-        else ()
-    )
+    are_files = path.is_dir() and all(isinstance(picture.source, Path) for picture in listed)
+    warnings = tuple(list_image_warnings(path, listed)) if are_files else ()
     if len(classes) < 2 or not listed:
         raise DataError(
             f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
             f"path. {' '.join(warnings)}".strip()
         )
+
     if known is None:
         require_same_classes(listed)
     labels = number_classes(name, np.array([picture.label for picture in listed]), classes)
     sites = np.array([picture.site for picture in listed]) if listed[0].site else None
     rows = divide(labels, sites, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
+
     measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
     size = data_options.size or image_decoding.choose_size([min(each.size) for each in measured], _LARGEST_IMAGE)
     channels = 3 if any(each.is_coloured for each in measured) else 1
@@ -911,11 +1202,13 @@ def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOp
     inputs = pretrained_images.open_images(listed, data_options.encode_picture or standardise)
     encoding: dict[str, Any] = {"format": ARRAYS, "shape": list(inputs.row_shape)}
     if data_options.encode_picture is None:
-        examples = Examples(np.asarray(inputs) if np.prod(inputs.shape) <= _PIXELS_IN_MEMORY else inputs, labels)
+        fits_in_memory = np.prod(inputs.shape) <= _PIXELS_IN_MEMORY
+        examples = Examples(np.asarray(inputs) if fits_in_memory else inputs, labels)
         encoding |= _PIXELS
     else:
         examples = Examples({"pixel_values": inputs}, labels)
     encoding |= {"classes": classes, "pictures": True}
+
     notes = (
         _describe_arrays(name, len(listed), encoding),
         *image_decoding.describe_changes(measured, inputs.row_shape),

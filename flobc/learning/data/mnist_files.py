@@ -29,10 +29,15 @@ def find_image_set(name: str, directory: Path | None) -> Path | None:
 
 
 def require_image_set(name: str, directory: Path | None) -> Path:
-    """Like :func:`find_image_set`. **Raises** DataError that says how to fetch a missing data set."""
+    """Return the folder of a data set in ``directory``, or else among the system's data sets.
+
+    Raises:
+        DataError: It is missing. The message says how to fetch it.
+    """
     image_set = find_image_set(name, directory)
     if image_set is not None:
         return image_set
+
     if directory is None:
         raise DataError(
             f"The task {name} reads its images from a data directory, but none was given; "
@@ -44,18 +49,22 @@ def require_image_set(name: str, directory: Path | None) -> Path:
 def read_idx(path: Path) -> Bytes:
     """Read an IDX file of unsigned bytes; it is decompressed if its name ends in ``.gz``.
 
-    **Raises** DataError if the file is unreadable, truncated or in another format.
+    Raises:
+        DataError: The file is unreadable, truncated or in another format.
     """
     try:
         raw = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
     except (OSError, EOFError, zlib.error) as error:
         raise DataError(f"Cannot read {path}: {error}; fetch the data set again.") from error
+
+    # The file begins with two zeros, the type of its values and the number of dimensions. Their sizes follow.
     if len(raw) < 4 or raw[0] != 0 or raw[1] != 0 or raw[2] != _IDX_UINT8:
         raise DataError(f"{path} is not an IDX file of bytes: it starts with {raw[:4].hex() or 'nothing'}.")
     rank = raw[3]
     header = 4 + 4 * rank
     if len(raw) < header:
         raise DataError(f"{path} ends inside its header: expected {header} bytes, found {len(raw)}.")
+
     shape = tuple(int(size) for size in np.frombuffer(raw, dtype=">u4", count=rank, offset=4))
     expected = math.prod(shape)
     if rank > _MAX_RANK:
@@ -71,12 +80,13 @@ def read_idx_pair(directory: Path, prefix: str) -> Examples:
 
 
 def read_idx_bytes(directory: Path, prefix: str) -> tuple[Bytes, Bytes]:
-    """Like :func:`read_idx_pair`, but return the stored bytes. **Shapes**: images (N, 28, 28), labels (N,)."""
+    """Like :func:`read_idx_pair`, but return the stored bytes: images of shape (N, 28, 28), and labels (N,)."""
     images_path = find_idx(directory, f"{prefix}-images-idx3-ubyte")
     labels_path = find_idx(directory, f"{prefix}-labels-idx1-ubyte")
     if images_path is None or labels_path is None:
         missing = "images" if images_path is None else "labels"
         raise DataError(f"{directory} has no {prefix}-{missing} IDX file; fetch the data set again.")
+
     images = read_idx(images_path)
     labels = read_idx(labels_path)
     if images.ndim != 3 or images.shape[1:] != (28, 28):
@@ -94,7 +104,7 @@ def find_idx(directory: Path, name: str) -> Path | None:
 
 
 def build_image_examples(images: Bytes, labels: Bytes) -> Examples:
-    """Return examples with pixels from 0 to 1. **Shapes**: images (N, 28, 28), features (N, 1, 28, 28), labels (N,)."""
+    """Turn images of shape (N, 28, 28) into examples with features (N, 1, 28, 28) from 0 to 1."""
     features = images.astype(np.float32)[:, None, :, :]
     features /= np.float32(255.0)
     return Examples(features, labels.astype(np.int64))

@@ -43,12 +43,20 @@ def is_arrow(path: Path) -> bool:
 
 
 def read_any_table(path: Path) -> Table:
-    """Read a table from a text file, a Parquet file, or a folder of Hugging Face's datasets. **Raises** DataError."""
+    """Read a table from a text file, a Parquet file, or a folder of Hugging Face's datasets.
+
+    Raises:
+        DataError: The data is missing or damaged.
+    """
     return build_table(path.name, read_arrow(path))[0] if is_arrow(path) else read_table(path)
 
 
 def read_arrow(path: Path) -> list[ArrowTable]:
-    """Return each part of a data set. **Raises** DataError if it is damaged."""
+    """Return each part of a data set.
+
+    Raises:
+        DataError: The data set is damaged.
+    """
     with _reading(path) as arrow:
         if path.is_file():
             return [_convert(arrow, "train", arrow.parquet.read_table(path))]
@@ -56,7 +64,11 @@ def read_arrow(path: Path) -> list[ArrowTable]:
 
 
 def has_pictures(path: Path) -> bool:
-    """Return whether a data set has a column of images, without reading its rows. **Raises** like ``read_arrow``."""
+    """Return whether a data set has a column of images, without reading its rows.
+
+    Raises:
+        DataError: The data set is damaged.
+    """
     with _reading(path) as arrow:
         if path.is_file():
             schemas = [arrow.parquet.read_schema(path)]
@@ -111,6 +123,7 @@ def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
     columns = {}
     features = _read_features(table.schema)
     images = _find_pictures(arrow, table.schema)
+
     for name in table.column_names:
         column = table.column(name)
         if name in images:
@@ -136,11 +149,13 @@ def _flatten(arrow: Any, name: str, column: Any) -> Iterator[tuple[str, Any]]:
         for field, values in zip(kind, column.flatten(), strict=True):
             yield from _flatten(arrow, f"{name}.{field.name}", values)
         return
+
     length = _find_length(arrow, column)
-    for index in range(length):
-        yield from _flatten(arrow, f"{name}.{index}", arrow.compute.list_element(column, index))
     if length:
+        for index in range(length):
+            yield from _flatten(arrow, f"{name}.{index}", arrow.compute.list_element(column, index))
         return
+
     # Python's dates and times have microseconds. Without pandas, pyarrow cannot convert nanoseconds.
     if types.is_timestamp(kind):
         column = column.cast(arrow.timestamp("us", kind.tz), safe=False)
@@ -159,6 +174,7 @@ def _find_length(arrow: Any, column: Any) -> int:
         kind = kind.value_type
     if kind == column.type or not (types.is_integer(kind) or types.is_floating(kind) or types.is_boolean(kind)):
         return 0
+
     lengths = arrow.compute.unique(arrow.compute.list_value_length(column).drop_null()).to_pylist()
     return lengths[0] if len(lengths) == 1 else 0
 
@@ -170,6 +186,7 @@ def build_table(name: str, parts: Sequence[ArrowTable]) -> tuple[Table, npt.NDAr
         columns = {column: [_show(value) for value in values] for column, values in part.columns.items()}
         count = len(next(iter(columns.values()), ()))
         tables.append(Table(name, columns, [name] * count, list(range(1, count + 1))))
+
     given = np.repeat([PARTS.get(part.part, "train") for part in parts], [len(table) for table in tables])
     return join_tables(name, tables), given
 
@@ -184,11 +201,11 @@ def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[ImageFi
             raise DataError(
                 f"The data has no column {column!r}; name the column of classes with --label: {', '.join(others)}."
             )
+
         for row, source in enumerate(part.columns[min(part.images)]):
-            if source is not None and part.columns[column][row] is not None:
-                images.append(
-                    ImageFile(source, f"in row {row + 1} of {part.part}", str(part.columns[column][row]), part.part)
-                )
+            image_class = part.columns[column][row]
+            if source is not None and image_class is not None:
+                images.append(ImageFile(source, f"in row {row + 1} of {part.part}", str(image_class), part.part))
     return images
 
 

@@ -13,12 +13,13 @@ Two more schemes repeat the partitions of NIID-Bench. ``capped-dirichlet:0.5`` i
 gets no further labels once it has its share of all examples. With ``random-label:2``, party i gets label i and random
 other ones, so labels differ in how many parties have them.
 
-**Source**: dirichlet: Hsu, Qi and Brown 2019; label: McMahan et al. 2017, section 3; quantity: Li et al. 2022, section
-4.3; NIID-Bench: the same paper, section 4.1, and its published code.
+``dirichlet`` follows Hsu, Qi and Brown 2019, ``label`` McMahan et al. 2017 (section 3), and ``quantity`` Li et al. 2022
+(section 4.3). NIID-Bench is section 4.1 of the last paper, with its published code.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -45,7 +46,11 @@ def find_classes(labels: npt.NDArray[Any]) -> Indices | None:
     sequences and masks                      no classes, because hardly any two are equal
     =======================================  ============================================================
 
-    **Shapes**: ``labels`` (N,) or (N, ...); returns (N,).
+    Args:
+        labels: The labels of N examples, of shape (N,) or (N, ...).
+
+    Returns:
+        An array of shape (N,), or None.
     """
     is_whole = labels.dtype.kind in "iub" or bool(np.all(labels == np.floor(labels)))
     if is_whole and labels.ndim > 1:
@@ -54,6 +59,7 @@ def find_classes(labels: npt.NDArray[Any]) -> Indices | None:
         classes = _number(labels)
         if 2 * len(np.unique(classes)) <= len(labels) or len(labels) <= TARGET_CLASSES:
             return classes  # otherwise they are targets, such as prices
+
     targets = labels.reshape(len(labels), -1)[:, 0]
     edges = np.quantile(targets, np.arange(1, TARGET_CLASSES) / TARGET_CLASSES)
     return _number(np.searchsorted(edges, targets, side="right"))
@@ -99,23 +105,27 @@ class ShardScheme:
 def parse_scheme(text: str) -> ShardScheme:
     """Parse a scheme such as ``iid``, ``dirichlet:0.5``, ``label:2`` or ``quantity:0.5``.
 
-    **Raises** UsageError for an unknown name or a parameter out of range.
+    Raises:
+        UsageError: The name is unknown, or the parameter is out of range.
     """
     name, colon, argument = text.partition(":")
     if name.lower().replace("-", "").replace("_", "") == "noniid":
         raise UsageError(f"Shards can differ in several ways, so {name} is not a scheme; try dirichlet:0.5 or label:2.")
     if name not in _NAMES:
         raise UsageError(f"There is no shard scheme {name!r}{suggest(name, _NAMES)} Use one of {', '.join(_NAMES)}.")
+
     if name in _PLAIN:
         if colon:
             raise UsageError(f"The shard scheme {name} takes no parameter, but got {argument!r}.")
         return ShardScheme(name)
+
     try:
         parameter = float(argument)
     except ValueError:
         parameter = -1.0
-    whole = parameter == int(parameter) if np.isfinite(parameter) else False
-    if not (np.isfinite(parameter) and parameter > 0 and (whole or name not in _BY_COUNT)):
+
+    is_valid = 0 < parameter < np.inf and (parameter.is_integer() or name not in _BY_COUNT)
+    if not is_valid:
         kind = "a whole number of labels" if name in _BY_COUNT else "a number above 0"
         raise UsageError(f"The shard scheme {name} needs {kind}, such as {name}:2, not {text!r}.")
     return ShardScheme(name, parameter)
@@ -128,20 +138,25 @@ def assign_indices(
     seed: int,
     groups: npt.NDArray[np.str_] | None = None,
 ) -> list[Indices]:
-    """Return the indices of each party's examples. Only the scheme ``groups`` uses ``groups``.
+    """Divide examples among parties.
 
     With the scheme ``shared``, every party gets all examples. With all others, each example belongs to exactly one
-    party, and each party gets at least one example. Schemes that divide by labels use the classes of
-    :func:`find_classes`.
+    party, and each party gets at least one example.
 
-    **Shapes**: ``labels`` (N,) or (N, ...), ``groups`` (N,).
+    Args:
+        labels: The labels, of shape (N,) or (N, ...). Schemes that divide by them use :func:`find_classes`.
+        parties: The number of shards.
+        scheme: How to divide; the module's docstring lists the schemes.
+        seed: Determines all random draws.
+        groups: The group of each example, of shape (N,). Only the scheme ``groups`` uses it.
 
-    **Raises** UsageError in these cases:
+    Returns:
+        The indices of each party's examples, in ascending order.
 
-    - There are fewer examples than parties.
-    - With the scheme ``label:N``, all parties together take fewer labels than the data has.
-    - The scheme divides by labels, but nearly every example has different labels.
-    - The scheme is ``groups``, but the data has no groups, or fewer than parties.
+    Raises:
+        UsageError: There are fewer examples than parties; or the parties together take fewer labels than the data has;
+            or the scheme divides by labels, but nearly every example has its own; or it divides by groups, but there
+            are fewer groups than parties.
     """
     if parties < 1 or parties > len(labels):
         raise UsageError(f"Cannot divide {len(labels)} examples among {parties} parties; each needs at least one.")
@@ -149,6 +164,7 @@ def assign_indices(
         return [np.arange(len(labels))] * parties
     if scheme.name == "groups":
         return _assign_groups(groups, parties)
+
     rng = np.random.Generator(np.random.PCG64(seed))
     if scheme.name in BY_LABELS:
         members = _list_members(labels, scheme)
@@ -161,6 +177,7 @@ def assign_indices(
     else:
         sizes = _draw_sizes(len(labels), parties, scheme, rng)
         shards = np.split(rng.permutation(len(labels)), np.cumsum(sizes)[:-1])
+
     _fill_empty(shards)
     return [np.sort(shard) for shard in shards]
 
@@ -172,29 +189,39 @@ def _assign_groups(groups: npt.NDArray[np.str_] | None, parties: int) -> list[In
             "This data has no groups to divide it by. For a table, name a column with --partition-by. In a task of "
             "your own, pass groups to Splits (`flobc docs own-model`)."
         )
+
     names, members = np.unique(groups, return_inverse=True)
     if len(names) < parties:
         raise UsageError(
             f"The data has only {len(names)} groups ({', '.join(names[:10])}) for {parties} trainers, and no group is "
             f"divided; use --trainers {len(names)} or fewer."
         )
+
     sizes = np.bincount(members)
-    held = np.zeros(parties, dtype=np.int64)
-    chosen = np.zeros(len(names), dtype=np.int64)
+    party_sizes = np.zeros(parties, dtype=np.int64)
+    owners = np.zeros(len(names), dtype=np.int64)
     for group in np.argsort(-sizes, kind="stable"):
-        chosen[group] = held.argmin()
-        held[chosen[group]] += sizes[group]
-    return [np.flatnonzero(chosen[members] == party) for party in range(parties)]
+        owners[group] = party_sizes.argmin()
+        party_sizes[owners[group]] += sizes[group]
+    return [np.flatnonzero(owners[members] == party) for party in range(parties)]
 
 
 def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) -> list[Indices]:
-    """Return each party's indices of further examples. It gets the share of each stratum that it holds already.
+    """Divide further examples so that each party gets the share of each stratum that it holds already.
 
-    A stratum is a class or a group, numbered from 0. One that no party holds is divided by the parties' sizes. A party
-    may get nothing. **Shapes**: ``strata`` (N,); ``held`` has the strata of each party's present examples.
+    A stratum is a class or a group, numbered from 0. One that no party holds is divided by the parties' sizes.
 
-    >>> [len(rows) for rows in assign_in_proportion(np.array([0, 0, 1, 1]), [np.array([0, 1]), np.array([1])], 0)]
-    [3, 1]
+    Args:
+        strata: The stratum of each new example, of shape (N,).
+        held: For each party, the strata of its present examples.
+        seed: Determines which examples of a stratum a party gets.
+
+    Returns:
+        The indices of each party's new examples. A party may get none.
+
+    Examples:
+        >>> [len(rows) for rows in assign_in_proportion(np.array([0, 0, 1, 1]), [np.array([0, 1]), np.array([1])], 0)]
+        [3, 1]
     """
     rng = np.random.Generator(np.random.PCG64(seed))
     owners = np.full(len(strata), -1)
@@ -204,12 +231,21 @@ def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) ->
             counts = np.array([len(own) for own in held])
         sizes = _apportion(len(members), counts / counts.sum())
         owners[rng.permutation(members)] = np.repeat(np.arange(len(held)), sizes)
+
     return [np.flatnonzero(owners == party) for party in range(len(held))]
 
 
 def split_examples(examples: Examples, parties: int, scheme: ShardScheme, seed: int) -> list[Examples]:
-    """Divide ``examples`` among ``parties``; see :func:`assign_indices`."""
-    return [examples[indices] for indices in assign_indices(read_labels(examples, scheme), parties, scheme, seed)]
+    """Divide examples among parties like :func:`assign_indices`, and return the shards themselves.
+
+    Args:
+        examples: The examples to divide.
+        parties: The number of shards.
+        scheme: How to divide. It cannot be ``groups``.
+        seed: Determines all random draws.
+    """
+    shards = assign_indices(read_labels(examples, scheme), parties, scheme, seed)
+    return [examples[indices] for indices in shards]
 
 
 def read_labels(examples: Examples, scheme: ShardScheme) -> npt.NDArray[Any]:
@@ -246,6 +282,7 @@ def _apportion(count: int, shares: npt.NDArray[np.float64]) -> Indices:
     """Divide ``count`` into whole numbers in proportion to ``shares``, by largest remainders."""
     exact = shares * count
     sizes = np.floor(exact).astype(np.int64)
+
     left = count - int(sizes.sum())
     sizes[np.argsort(sizes - exact, kind="stable")[:left]] += 1
     return sizes
@@ -257,6 +294,7 @@ def _assign_dirichlet(
     pieces: list[list[Indices]] = [[] for _ in range(parties)]
     cap = sum(map(len, classes)) / parties if scheme.name == "capped-dirichlet" else np.inf
     held = np.zeros(parties, dtype=np.int64)
+
     for each in classes:
         members = rng.permutation(each)
         # Renormalised shares of some parties are again a symmetric Dirichlet draw, so draw only for those with room.
@@ -264,26 +302,30 @@ def _assign_dirichlet(
         sizes = np.zeros(parties, dtype=np.int64)
         sizes[has_room] = _apportion(len(members), _draw_shares(int(has_room.sum()), scheme.parameter, rng))
         held += sizes
+
         for party, piece in enumerate(np.split(members, np.cumsum(sizes)[:-1])):
             pieces[party].append(piece)
+
     return [np.concatenate(piece) for piece in pieces]
 
 
 def _assign_labels(members: list[Indices], parties: int, per_party: int, rng: np.random.Generator) -> list[Indices]:
     """Give each party ``per_party`` different labels. The parties with the same label share its examples."""
     classes = rng.permutation(len(members))
-    indices = parties * per_party
-    if indices < len(classes):
-        needed = -(-len(classes) // parties)
+    slots = parties * per_party
+    if slots < len(classes):
+        needed = math.ceil(len(classes) / parties)
         raise UsageError(
-            f"With label:{per_party}, the {parties} parties have room for {indices} of the {len(classes)} labels; "
+            f"With label:{per_party}, the {parties} parties have room for {slots} of the {len(classes)} labels; "
             f"use label:{needed} or more parties."
         )
-    holders = [np.arange(index, indices, len(classes)) // per_party for index in range(len(classes))]
+
+    # The labels fill the slots in turn, and each party has consecutive slots.
     shards: list[Indices] = [np.empty(0, dtype=np.int64) for _ in range(parties)]
-    for label, parties_of_label in zip(classes, holders, strict=True):
-        owners = np.unique(parties_of_label)
-        for party, piece in zip(owners, np.array_split(rng.permutation(members[label]), len(owners)), strict=True):
+    for first_slot, label in enumerate(classes):
+        owners = np.unique(np.arange(first_slot, slots, len(classes)) // per_party)
+        pieces = np.array_split(rng.permutation(members[label]), len(owners))
+        for party, piece in zip(owners, pieces, strict=True):
             shards[party] = np.concatenate([shards[party], piece])
     return shards
 
@@ -298,10 +340,12 @@ def _assign_random_labels(
             f"random-label:{per_party} needs at least {per_party} labels and a party for each label, but there are "
             f"{count} labels and {parties} parties; use the scheme label instead."
         )
+
     holds = np.zeros((parties, count), dtype=bool)
     for party in range(parties):
         holds[party, party % count] = True
         holds[party, rng.choice(np.flatnonzero(~holds[party]), per_party - 1, replace=False)] = True
+
     pieces: list[list[Indices]] = [[] for _ in range(parties)]
     for label, each in enumerate(members):
         owners = np.flatnonzero(holds[:, label])
@@ -323,24 +367,34 @@ SPLIT_SEED = 20_211_222
 
 
 def split_stratified(examples: Examples, sizes: tuple[int, ...], seed: int = SPLIT_SEED) -> list[Examples]:
-    """Divide ``examples`` into parts of exactly ``sizes``, which must sum to the number of examples.
+    """Divide examples at random, so that each class (see :func:`find_classes`) is represented evenly in all parts.
 
-    Each class (see :func:`find_classes`) is represented evenly in all parts.
+    Args:
+        examples: The examples to divide.
+        sizes: The exact size of each part.
+        seed: Determines all random draws.
+
+    Raises:
+        DataError: The sizes do not sum to the number of examples.
     """
     if sum(sizes) != len(examples):
         raise DataError(f"The parts {sizes} need {sum(sizes)} examples, but the data set has {len(examples)}.")
+
     rng = np.random.Generator(np.random.PCG64(seed))
     order = rng.permutation(len(examples))
     has_masks = isinstance(examples, DatasetExamples) and not examples.has_single_labels()
     classes = None if has_masks else find_classes(examples.labels)
     classes = np.zeros(len(examples), dtype=np.int64) if classes is None else classes[order]
-    sizes_of_classes = np.bincount(classes)
-    begins = np.cumsum(sizes_of_classes) - sizes_of_classes
+
+    # Give the examples of each class evenly spaced positions from 0 to 1, with a random offset.
+    class_sizes = np.bincount(classes)
+    class_starts = np.cumsum(class_sizes) - class_sizes
     rank = np.empty(len(examples), dtype=np.int64)
     rank[np.argsort(classes, kind="stable")] = np.arange(len(examples))
-    offsets = rng.random(len(sizes_of_classes))
-    position = (rank - begins[classes] + offsets[classes]) / sizes_of_classes[classes]
-    # In this order, each class is evenly spaced. So every part of it has its share of each class.
+    offsets = rng.random(len(class_sizes))
+    position = (rank - class_starts[classes] + offsets[classes]) / class_sizes[classes]
+
+    # In the order of these positions, every stretch has its share of each class.
     spread = order[np.argsort(position, kind="stable")]
     parts = np.split(spread, np.cumsum(sizes)[:-1])
     return [examples[rng.permutation(part)] for part in parts]
@@ -356,7 +410,11 @@ def split_three_ways(examples: Any, validation: int, test: int) -> Splits:
         validation: The number of examples for the validators.
         test: The number of examples for the test set. The rest is for the trainers.
 
-    **Raises** DataError if there are not enough examples.
+    Returns:
+        The three parts, each in a random order.
+
+    Raises:
+        DataError: There are not enough examples.
 
     Examples:
         >>> from flobc import Examples, split_three_ways
@@ -366,6 +424,7 @@ def split_three_ways(examples: Any, validation: int, test: int) -> Splits:
     """
     if not isinstance(examples, Examples):
         examples = DatasetExamples(examples)
+
     sizes = (len(examples) - validation - test, validation, test)
     if min(sizes) < 0:
         raise DataError(

@@ -35,21 +35,25 @@ _SEARCHED_ITEMS = 16
 def find_nonfinite_value(examples: Examples, rows: Indices | None = None) -> str | None:
     """Return the place of the first value that is not finite, or None. Only the given ``rows`` are searched.
 
-    **Raises** DataError if a dataset cannot be read, or is too long to tell.
+    Raises:
+        DataError: A dataset cannot be read, or is too long to tell.
     """
     if isinstance(examples, DatasetExamples):
         return _find_nonfinite_item(examples if rows is None else examples[rows])
+
     for name, values in (("features", examples.features), ("labels", examples.labels)):
         parts: Mapping[str, Any] = values if isinstance(values, Mapping) else {"": values}
         for part, array in parts.items():
             index = None if isinstance(array, LazyArray) else _find_place(np.asarray(array), rows)
             if index is not None:
-                cell = np.asarray(array)[index]
-                where = f"row {index[0]}"
-                if len(index) > 1:
-                    where += f", column {', '.join(map(str, index[1:]))}"
-                return f"{name}{part and f' {part!r}'} have {cell} in {where} (counted from 0)"
+                subject = f"{name} {part!r}" if part else name
+                return f"{subject} have {np.asarray(array)[index]} in {_describe_place(index)} (counted from 0)"
     return None
+
+
+def _describe_place(index: tuple[int, ...]) -> str:
+    row, *columns = index
+    return f"row {row}, column {', '.join(map(str, columns))}" if columns else f"row {row}"
 
 
 def _find_nonfinite_item(examples: DatasetExamples) -> str | None:
@@ -62,21 +66,27 @@ def _find_nonfinite_item(examples: DatasetExamples) -> str | None:
 
 
 def _is_finite(item: Any) -> bool:
-    if isinstance(item, Mapping | list | tuple):
-        return all(map(_is_finite, item.values() if isinstance(item, Mapping) else item))
-    if hasattr(item, "isfinite"):
+    if isinstance(item, Mapping):
+        return all(map(_is_finite, item.values()))
+    if isinstance(item, list | tuple):
+        return all(map(_is_finite, item))
+    if hasattr(item, "isfinite"):  # a torch tensor
         return bool(item.isfinite().all())
-    return not isinstance(item, np.ndarray | np.generic | float) or _find_place(np.atleast_1d(item), None) is None
+    if isinstance(item, np.ndarray | np.generic | float):
+        return _find_place(np.atleast_1d(item), rows=None) is None
+    return True
 
 
 def _find_place(array: npt.NDArray[Any], rows: Indices | None) -> tuple[int, ...] | None:
     """Return the indices of the first value that is not finite, or None."""
     if array.dtype.kind not in "fc":
         return None
+
     chosen = array if rows is None else array[rows]
     wrong = np.flatnonzero(~np.isfinite(chosen))
     if len(wrong) == 0:
         return None
+
     first, *others = (int(index) for index in np.unravel_index(wrong[0], chosen.shape))
     return (first if rows is None else int(rows[first]), *others)
 
@@ -130,7 +140,11 @@ def read_examples(path: Path | str, label: str = "label") -> Examples:
         path: A ``.npz`` file with the arrays ``features`` (N, ...) and ``labels`` (N,), or a ``.csv`` file.
         label: The column of a ``.csv`` file that holds the labels.
 
-    **Raises** DataError if the file is missing, unreadable, empty, ragged, or contains values that are not finite.
+    Returns:
+        The examples. Labels that are whole numbers are int64, and all others float32.
+
+    Raises:
+        DataError: The file is missing, unreadable, empty or ragged, or contains values that are not finite.
 
     Examples:
         >>> from pathlib import Path
@@ -144,9 +158,11 @@ def read_examples(path: Path | str, label: str = "label") -> Examples:
         raise DataError(f"Cannot read {path}: expected a .npz or .csv file, found the ending {path.suffix!r}.")
     if not path.is_file():
         raise DataError(f"There is no file {path}; check the path.")
+
     examples = read_npz(path) if path.suffix.lower() == ".npz" else read_csv(path, label)
     if len(examples) == 0:
         raise DataError(f"{path} holds no examples; give at least one.")
+
     gap = find_nonfinite_value(examples)
     if gap is not None:
         raise DataError(f"{path} holds a value that is not finite: {gap}; fill it in, or remove the example.")
@@ -169,6 +185,7 @@ def read_npz(path: Path) -> Examples:
             arrays = {name: archive[name] for name in wanted}
     except (*_NPZ_ERRORS, MemoryError) as error:
         raise DataError(f"Cannot read {path} as a numpy archive of plain numbers: {error}.") from error
+
     named = {name.removeprefix(_NAMED): array for name, array in arrays.items() if name.startswith(_NAMED)}
     if "labels" not in arrays or not ("features" in arrays or named):
         raise DataError(
@@ -177,9 +194,13 @@ def read_npz(path: Path) -> Examples:
     for name, array in arrays.items():
         if array.ndim == 0 or array.dtype.kind not in "fiub":
             raise DataError(f"The array {name} of {path} should hold numbers, one row per example, not {array.dtype}.")
+
     labels = normalise_labels(arrays["labels"])
-    if unused := sorted(set(names) - {"labels", *(map(_name_array, named) if named else ["features"])}):
+    feature_names = map(_name_array, named) if named else ["features"]
+    unused = sorted(set(names) - {"labels", *feature_names})
+    if unused:
         logger.warning("Left out of %s: the arrays %s.", path, ", ".join(unused))
+
     if named:
         return Examples(named, labels)
     warn_of_rounding(f"the features of {path}", arrays["features"])
@@ -189,8 +210,11 @@ def read_npz(path: Path) -> Examples:
 def warn_of_rounding(name: str, values: npt.NDArray[Any]) -> None:
     """Warn if float32 changes values before the decimal point, as it does with timestamps and ids."""
     exact = 2**24  # float32 holds every whole number up to this one
-    if values.dtype == np.float32 or not values.size or -exact <= float(values.min()) <= float(values.max()) <= exact:
+    if values.dtype == np.float32 or not values.size:
         return
+    if -exact <= float(values.min()) <= float(values.max()) <= exact:
+        return
+
     with np.errstate(over="ignore", invalid="ignore"):
         count = np.count_nonzero(np.abs(values.astype(np.float32) - values) >= 1)
     if count:
@@ -202,7 +226,11 @@ def _name_array(feature: str) -> str:
 
 
 def require_new(out: Path) -> None:
-    """Check that ``out`` does not exist or is an empty directory. **Raises** UsageError if it is anything else."""
+    """Check that ``out`` does not exist or is an empty directory.
+
+    Raises:
+        UsageError: It is anything else.
+    """
     if out.exists() and (not out.is_dir() or any(out.iterdir())):
         raise UsageError(f"{out} exists already; choose a new directory or remove it first.")
 
@@ -211,7 +239,10 @@ def require_new(out: Path) -> None:
 def new_directory(out: Path) -> Iterator[Path]:
     """Context manager: yield a temporary directory, and rename it to ``out`` after the block.
 
-    If the block fails, the temporary directory is removed. **Raises** DataError if it cannot be written.
+    If the block fails, the temporary directory is removed.
+
+    Raises:
+        DataError: The directory cannot be written.
     """
     try:
         out.parent.mkdir(parents=True, exist_ok=True)
@@ -225,17 +256,29 @@ def new_directory(out: Path) -> Iterator[Path]:
 
 
 def split_to_directory(source: Examples | Path, out: Path, parties: int, scheme: ShardScheme, seed: int) -> Manifest:
-    """Write ``party-1.npz``, ``party-2.npz`` and so on, and a manifest, to the new directory ``out``.
+    """Write ``party-1.npz``, ``party-2.npz`` and so on, and a manifest. If anything fails, ``out`` is not created.
 
-    If anything fails, ``out`` is not created. **Raises** UsageError if ``out`` exists and is not empty, or if the data
-    cannot be divided by ``scheme``.
+    Args:
+        source: The examples, or a file for :func:`read_examples`.
+        out: The new directory.
+        parties: The number of files.
+        scheme: How to divide the examples.
+        seed: Determines all random draws.
+
+    Returns:
+        The manifest that was written.
+
+    Raises:
+        UsageError: ``out`` exists and is not empty, or the data cannot be divided by ``scheme``.
     """
     require_new(out)
     examples = source if isinstance(source, Examples) else read_examples(source)
     shards = split_examples(examples, parties, scheme, seed)
+
     names = [f"party-{number}.npz" for number in range(1, parties + 1)]
     files = tuple(PartyFile(name, len(shard), shard.digest()) for name, shard in zip(names, shards, strict=True))
     manifest = Manifest(str(scheme), seed, examples.digest(), files)
+
     with new_directory(out) as partial:
         for name, shard in zip(names, shards, strict=True):
             named: dict[str, Any] = {_name_array(key): array for key, array in list_arrays(shard.features)}

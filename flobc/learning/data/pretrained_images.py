@@ -29,19 +29,25 @@ _LARGE_PHOTO = 16
 
 
 def open_images(listed: Sequence[ImageFile], encode: Encode) -> LazyArray:
-    """Return the model's inputs for at least one image. **Shapes**: (N, channels, height, width).
+    """Return the model's inputs for at least one image, of shape (N, channels, height, width).
 
-    Each file is decoded once here, so that a damaged one is found before the training. **Raises** DataError.
+    Each file is decoded once here, so that a damaged one is found before the training.
+
+    Raises:
+        DataError: A file is damaged, or ``encode`` gives the images different shapes.
     """
     sources = np.empty(len(listed), object)
     checksums = np.empty((len(listed), hashlib.sha256().digest_size), np.uint8)
+
     first = encode(flatten(open_picture(listed[0].source, listed[0].name), channels=3))
     reader = _Reader(encode, listed[0].name, first.shape)
+
     room = KEPT_BYTES // first.nbytes
     sizes = set()
     for row, file in enumerate(listed):
         contents = read_contents(file.source, file.name)
         checksums[row] = np.frombuffer(hashlib.sha256(contents).digest(), np.uint8)
+
         picture = open_picture(contents, file.name)
         sources[row] = file
         if room and picture.width * picture.height >= _LARGE_PHOTO * first[0].size:
@@ -50,6 +56,7 @@ def open_images(listed: Sequence[ImageFile], encode: Encode) -> LazyArray:
         elif picture.size not in sizes:  # some image processors keep the size or the proportions
             reader.convert(picture, file.name)
             sizes.add(picture.size)
+
     return LazyArray(sources, checksums, reader.read, first.shape)
 
 

@@ -40,7 +40,8 @@ _JUMPS = 0.1
 def number_persons(table: Table, column: str) -> Indices:
     """Return the person of each row, numbered from 0. Equal values of ``column`` are one person, in all files.
 
-    **Shapes**: (N,). **Raises** DataError if a cell is missing.
+    Raises:
+        DataError: A cell is missing.
     """
     cells = table.columns[column]
     for row, cell in enumerate(cells):
@@ -49,6 +50,7 @@ def number_persons(table: Table, column: str) -> Indices:
                 f"{table.locate(row)} has no value in column {column!r}, which --group-by needs; fill it in, or remove "
                 "the line."
             )
+
     # pandas writes 7.0 for 7 if any cell of a column was missing
     persons: Indices = np.unique([cell.removesuffix(".0") for cell in cells], return_inverse=True)[1]
     return persons
@@ -57,7 +59,11 @@ def number_persons(table: Table, column: str) -> Indices:
 def find_representatives(persons: Indices, labels: npt.NDArray[Any]) -> Indices:
     """Return one row for each person: with classes one of the person's rarest class, otherwise the first.
 
-    Dividing persons by these rows gives each part its share of a rare class. **Shapes**: (N,) each; returns (P,).
+    Dividing persons by these rows gives each part its share of a rare class.
+
+    Args:
+        persons: The person of each row, numbered from 0, of shape (N,).
+        labels: Class numbers or targets, of shape (N,).
     """
     frequency = np.bincount(labels)[labels] if labels.dtype.kind == "i" else np.zeros(len(labels))
     order = np.argsort(frequency, kind="stable")
@@ -65,14 +71,26 @@ def find_representatives(persons: Indices, labels: npt.NDArray[Any]) -> Indices:
 
 
 def list_rows(persons: Indices, parts: Iterable[Indices]) -> list[Indices]:
-    """Return the rows of each part, for parts that list persons. **Shapes**: ``persons`` (N,)."""
+    """Return the rows of each part, for parts that list persons. ``persons`` has the person of each row."""
     return [np.flatnonzero(np.isin(persons, part)) for part in parts]
 
 
 def require_one_part(table: Table, column: str, persons: Indices, given: npt.NDArray[np.str_]) -> None:
-    """Check that no person is in two of the parts that the files prescribe. **Raises** DataError."""
+    """Check that no person is in two of the parts that the files prescribe.
+
+    Args:
+        table: The rows.
+        column: The column that identifies persons, for the message.
+        persons: The person of each row, of shape (N,).
+        given: The part of each row, of shape (N,).
+
+    Raises:
+        DataError: A person has rows in two parts.
+    """
     first = np.unique(persons, return_index=True)[1][persons]
-    for row in np.flatnonzero(given != given[first]).tolist():
+    is_elsewhere = given != given[first]
+    if is_elsewhere.any():
+        row = int(is_elsewhere.argmax())
         raise DataError(
             f"{table.locate(row)} has the {column} {table.columns[column][row]!r} in the {given[row]} data, but the "
             f"{given[first[row]]} data has it too; keep its rows in one part, or give all rows as one table."
@@ -82,15 +100,21 @@ def require_one_part(table: Table, column: str, persons: Indices, given: npt.NDA
 def describe_repeated_ids(
     table: Table, columns: Iterable[str], labels: npt.NDArray[Any], train: Indices, test: Indices
 ) -> list[str]:
-    """Return a warning for each of ``columns`` that looks like an id, and has values in both training and test rows.
+    """Return a warning for each column that looks like an id, and has values in both training and test rows.
 
-    **Shapes**: ``labels`` (N,).
+    Args:
+        table: The rows.
+        columns: The names of the columns to examine.
+        labels: Class numbers or targets, of shape (N,).
+        train: The rows for training.
+        test: The rows for the test.
     """
     warnings = []
     for name in columns:
         cells = table.columns[name]
         if not _is_repeated_id(table, name, labels):
             continue
+
         seen = {cells[row] for row in train.tolist() if cells[row].lower() not in MISSING}
         share = sum(cells[row] in seen for row in test.tolist()) / len(test)
         if share >= _REPEATED:
@@ -112,35 +136,47 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
     named = [column for column, size in sizes.items() if column.why == GROUPED or _names_persons(column.name, size)]
     if named:
         return min(named, key=sizes.__getitem__).name
-    likely = [
-        column
-        for column, size in sizes.items()
-        if _FEWEST_IDS <= size < len(table)
-        and sum(not normalise(cell) for cell in table.columns[column.name]) <= FEW_GAPS * len(table)
-        and (
-            column.why == FREE_TEXT
-            or _ID_OR_NAME.fullmatch(split_words(column.name))
-            or _is_repeated_id(table, column.name, labels)
-        )
-    ]
+
+    repeating = [column for column, size in sizes.items() if _FEWEST_IDS <= size < len(table)]
+    likely = [column for column in repeating if _may_identify(table, column, labels)]
     return max(likely, key=sizes.__getitem__).name if likely else ""
 
 
+def _may_identify(table: Table, column: Column, labels: npt.NDArray[Any]) -> bool:
+    """Return whether a column is nearly always filled in, and looks like ids or names."""
+    gaps = sum(not normalise(cell) for cell in table.columns[column.name])
+    if gaps > FEW_GAPS * len(table):
+        return False
+
+    has_id_name = _ID_OR_NAME.fullmatch(split_words(column.name)) is not None
+    return column.why == FREE_TEXT or has_id_name or _is_repeated_id(table, column.name, labels)
+
+
 def _names_persons(name: str, different: int) -> bool:
-    """A column such as ``student`` may also hold yes and no, but ``student_id`` cannot."""
+    """Return whether a column's name means persons. ``student`` may also hold yes and no, but ``student_id`` cannot."""
     match = _PERSON_NAME.fullmatch(split_words(name))
     return match is not None and (match[0] != match[1] or different >= _FEWEST_PERSONS)
 
 
 def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
-    cells = table.columns[name]
-    values = sorted(set(cells))
     words = split_words(name)
     is_person = _PERSON_NAME.fullmatch(words) is not None
     is_named = is_person or _ID_NAME.fullmatch(words) is not None
-    fewest = _FEWEST_PERSONS if is_person else _FEWEST_IDS if is_named else _FEWEST_UNNAMED
+    if is_person:
+        fewest = _FEWEST_PERSONS
+    elif is_named:
+        fewest = _FEWEST_IDS
+    else:
+        fewest = _FEWEST_UNNAMED
+
+    cells = table.columns[name]
+    values = sorted(set(cells))
+    if len(values) < fewest:
+        return False
+
     # Counted per file, because each party may number its rows from 1.
-    if len(values) < fewest or len(set(zip(table.files, cells, strict=True))) > (1 - _REPEATED) * len(cells):
+    different = len(set(zip(table.files, cells, strict=True)))
+    if different > (1 - _REPEATED) * len(cells):
         return False
     return is_named or _decides_label(cells, values, parse_numbers(values, table.decimal), labels)
 
@@ -152,10 +188,14 @@ def _decides_label(
     # A number that is computed from a feature follows from it too, so only classes are evidence.
     if labels.dtype.kind != "i" or (numbers % 1 > 0).any():
         return False
+
     label_of: dict[str, int] = {}
-    if any(label_of.setdefault(cell, label) != label for cell, label in zip(cells, labels.tolist(), strict=True)):
-        return False
+    for cell, label in zip(cells, labels.tolist(), strict=True):
+        if label_of.setdefault(cell, label) != label:
+            return False
+
     most_frequent = np.bincount(labels).max() / len(labels)
+    surprising_rows = (len(cells) - len(values)) * (1 - most_frequent)
     ordered = np.array([label_of[value] for value in values])[np.argsort(numbers, kind="stable")]
     jumps = np.count_nonzero(np.diff(ordered)) / len(values)
-    return bool((len(cells) - len(values)) * (1 - most_frequent) >= _SURPRISE and jumps >= _JUMPS)
+    return bool(surprising_rows >= _SURPRISE and jumps >= _JUMPS)

@@ -46,9 +46,17 @@ _SHOWN_WARNINGS = 8
 
 @dataclass(frozen=True)
 class Spread:
-    """The numbers that a column has in the file or schema ``name``. ``scale`` is their standard deviation.
+    """The numbers that a column has in one file or schema. The last three fields keep their defaults if unknown.
 
-    ``count`` of the file's ``rows`` have a number. The last three fields keep their defaults if they are unknown.
+    Attributes:
+        name: The name of the file or schema, for messages.
+        mean: The mean of the numbers.
+        scale: Their standard deviation.
+        rows: The number of the file's rows.
+        count: How many of these have a number.
+        lowest: The smallest number.
+        highest: The largest number.
+        different: How many different numbers there are.
     """
 
     name: str
@@ -64,12 +72,12 @@ class Spread:
 def require_same_spelling(table: Table, label: Label, labels: npt.NDArray[Any]) -> None:
     """Check that files do not spell one class differently, such as ``yes`` and ``Yes.``.
 
-    **Shapes**: ``labels`` (N,). **Raises** DataError with the first line of the rarer spelling.
+    Raises:
+        DataError: They do. The message names the first line of the rarer spelling.
     """
     for usual, other in _list_similar_classes(label, labels):
-        usual_files, other_files = (
-            {table.files[row] for row in np.flatnonzero(labels == each).tolist()} for each in (usual, other)
-        )
+        usual_files = {table.files[row] for row in np.flatnonzero(labels == usual).tolist()}
+        other_files = {table.files[row] for row in np.flatnonzero(labels == other).tolist()}
         if usual_files.isdisjoint(other_files):
             raise DataError(
                 f"{table.locate(int(np.argmax(labels == other)))} has the {label.name} {label.classes[other]!r}, but "
@@ -80,11 +88,22 @@ def require_same_spelling(table: Table, label: Label, labels: npt.NDArray[Any]) 
 def require_trained_classes(
     table: Table, label: Label, labels: npt.NDArray[Any], train: Indices, others: Iterable[Indices]
 ) -> None:
-    """Check that validation and test each have a class that occurs in training. **Raises** DataError.
+    """Check that validation and test each have a class that occurs in training.
 
-    **Shapes**: ``labels`` (N,). ``train`` and each of ``others`` are the rows of a part.
+    Args:
+        table: The rows, for the message.
+        label: The label, whose classes are numbered in ``labels``.
+        labels: The class of each row, of shape (N,).
+        train: The rows for training.
+        others: The rows of each other part.
+
+    Raises:
+        DataError: A part has only classes that training lacks.
     """
-    for rows in others if label.classes else ():
+    if not label.classes:
+        return
+
+    for rows in others:
         if not np.isin(labels[rows], labels[train]).any():
             known = _show(label.classes[each] for each in np.unique(labels[train]))
             raise DataError(
@@ -96,7 +115,10 @@ def require_trained_classes(
 def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> list[str]:
     """Return a warning for each column in which a file of ``table`` disagrees with the others.
 
-    **Shapes**: ``labels`` (N,).
+    Args:
+        table: The rows of all files.
+        encoding: How their cells are read.
+        labels: Class numbers or targets, of shape (N,).
     """
     label = encoding.label
     warnings = [
@@ -105,13 +127,14 @@ def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any
         for usual, other in _list_similar_classes(label, labels)
         if len(label.classes[other]) > 1  # the letters a and A may well be two classes
     ]
+
     files = _list_files(table)
     if len(files) < 2:
         return shorten(warnings)
+
     if label.classes:
-        warnings += compare_values(
-            label.name, _count([label.classes[each] for each in labels.tolist()], files), is_label=True
-        )
+        classes = [label.classes[number] for number in labels.tolist()]
+        warnings += compare_values(label.name, _count(classes, files), is_label=True)
     for column in _list_columns(table, encoding):
         if column.kind == "category":
             warnings += compare_values(column.name, _count(read_categories(column, table), files))
@@ -121,9 +144,15 @@ def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any
 
 
 def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> list[str]:
-    """Return a warning for each column in which a file of ``table`` disagrees with ``encoding``.
+    """Return a warning for each column in which a file disagrees with an encoding.
 
-    ``name`` says where the encoding is from, such as ``the schema``. **Raises** DataError for a cell of the wrong kind.
+    Args:
+        table: The rows of all files.
+        encoding: The encoding, which was fitted to other rows.
+        name: Where the encoding is from, such as ``the schema``.
+
+    Raises:
+        DataError: A cell is of the wrong kind.
     """
     files = _list_files(table)
     warnings: list[str] = []
@@ -132,6 +161,7 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
             reference = Spread(name, column.mean, column.scale)
             warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files), reference)
             continue
+
         cells = read_categories(column, table)
         limit = _UNKNOWN if len(column.values) < MAX_VALUES else _NEARLY_ALL
         for file, rows in files.items():
@@ -150,9 +180,11 @@ def find_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[
     ordered = [name for name, sign, _ in map(parse_criterion, where) if sign[0] in "<>"]
     columns = {name: Column(name, "unused") for name in ordered}
     columns |= {column.name: column for column in (*encoding.columns, encoding.label.column)}
+
     for name, column in columns.items():
         is_read = name in table.columns and (column.kind in ("number", "date", "time") or name in ordered)
-        if is_read and (codes := suspect_codes(column, table)):
+        codes = suspect_codes(column, table) if is_read else []
+        if codes:
             yield replace(column, missing=tuple(codes))
 
 
@@ -196,8 +228,11 @@ def _is_respelt(unknown: Iterable[str], known: Iterable[str]) -> bool:
 
 def _list_similar_classes(label: Label, labels: npt.NDArray[Any]) -> Iterator[tuple[int, int]]:
     """Yield pairs of classes that differ only in spelling, the more frequent one first."""
+    if not label.classes:
+        return
+
     usual: dict[str, int] = {}
-    for number, _ in Counter(labels.tolist()).most_common() if label.classes else ():
+    for number, _ in Counter(labels.tolist()).most_common():
         first = usual.setdefault(_fold(label.classes[number]), number)
         if first != number:
             yield first, number
@@ -208,27 +243,38 @@ def _count(cells: Sequence[str], files: Mapping[str, list[int]]) -> dict[str, Co
 
 
 def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bool = False) -> list[str]:
-    """Return a warning for each file whose values the other files lack. ``files`` counts each one's values."""
+    """Return a warning for each file whose values the other files lack.
+
+    Args:
+        name: The column's name.
+        files: How often each value occurs, by file.
+        is_label: Whether the column is the label, whose values are never expected to differ by file.
+    """
     if len(files) < 2:
         return []
+
     everything: Counter[str] = Counter()
     for counts in files.values():
         everything.update(counts)
+
     warnings = {}
     for file, counts in files.items():
         rows = counts.total()
         others = [value for value, _ in (everything - counts).most_common()]
         unknown = [value for value, count in counts.most_common() if count == everything[value]]
+
         is_many = sum(counts[value] for value in unknown) >= _UNKNOWN * rows
         # The codes 1 and 2 in place of 0 and 1 have few unknown cells if the second value is rare.
         is_shifted = unknown and others[0] not in counts
         # A file with one value, such as its own city, and a column with many values differ by nature.
         has_codes = is_label or (len(everything) <= MAX_VALUES and (len(counts) > 1 or "" in counts))
+
         if _is_respelt(unknown, others) or (has_codes and rows >= _FEWEST_ROWS and (is_many or is_shifted)):
             warnings[file] = (
                 f"Only {file} has {_show(unknown)} in column {name!r}; the other files have {_show(others)}. If these "
                 "mean the same, use the same codes in all files."
             )
+
     if len(warnings) < len(files):
         return list(warnings.values())
     # Two files disagree only once. If each of many files has its own values, these describe the party, like its wards.
@@ -236,15 +282,24 @@ def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bo
 
 
 def _measure(numbers: Numbers, files: Mapping[str, list[int]]) -> list[Spread]:
-    spreads = []
-    for file, rows in files.items():
-        values = numbers[rows][~np.isnan(numbers[rows])]
-        if len(values):
-            limits = (float(values.min()), float(values.max()), len(np.unique(values)))
-            spreads.append(Spread(file, float(values.mean()), float(values.std()), len(rows), len(values), *limits))
-        else:
-            spreads.append(Spread(file, 0.0, 0.0, len(rows)))
-    return spreads
+    return [_measure_file(file, numbers[rows]) for file, rows in files.items()]
+
+
+def _measure_file(file: str, numbers: Numbers) -> Spread:
+    values = numbers[~np.isnan(numbers)]
+    if not len(values):
+        return Spread(file, mean=0.0, scale=0.0, rows=len(numbers))
+
+    return Spread(
+        file,
+        mean=float(values.mean()),
+        scale=float(values.std()),
+        rows=len(numbers),
+        count=len(values),
+        lowest=float(values.min()),
+        highest=float(values.max()),
+        different=len(np.unique(values)),
+    )
 
 
 def _find_typical(files: Sequence[Spread]) -> Spread | None:
@@ -260,6 +315,7 @@ def compare_numbers(name: str, files: Sequence[Spread], reference: Spread | None
     reference = reference or _find_typical(files)
     if reference is None:
         return []
+
     warnings = []
     for file in files:
         if not file.count and file.rows >= _FEWEST_ROWS:
@@ -278,6 +334,7 @@ def compare_numbers(name: str, files: Sequence[Spread], reference: Spread | None
 def _is_far(file: Spread, reference: Spread) -> bool:
     if file.lowest == file.highest or not reference.scale:  # a constant says nothing about its unit
         return False
+
     is_shifted = abs(file.mean - reference.mean) > _SHIFT * sqrt(file.scale * reference.scale)
     is_outside = not file.lowest <= reference.mean <= file.highest  # the codes 1 and 2 for 0 and 1
     is_scaled = not 1 / _FACTOR < file.scale / reference.scale < _FACTOR and file.different >= _FEWEST_ROWS

@@ -33,7 +33,17 @@ def _count(test: Examples, rows: Indices) -> int:
 
 
 def measure_all(task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None) -> list[dict[str, Any]]:
-    """Return a row with the site ``all`` for the whole test set, and then those of :func:`measure_sites`."""
+    """Measure a model on a whole test set, and then on each site's part of it.
+
+    Args:
+        task: The task that computes the metrics.
+        vector: The model, of shape (D,).
+        test: The test examples.
+        sites: The site of each example, of shape (N,), or None if there are no sites.
+
+    Returns:
+        A row with the site ``all``, and then the rows of :func:`measure_sites`.
+    """
     whole = measure(task, vector, test)
     return [
         {"site": "all", "examples": _count(test, np.arange(len(test))), **whole},
@@ -44,12 +54,22 @@ def measure_all(task: Task, vector: Vector, test: Examples, sites: npt.NDArray[n
 def measure_sites(
     task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None, metrics: Iterable[str]
 ) -> list[dict[str, Any]]:
-    """Return a row for each site, with ``site``, ``examples`` and the ``metrics`` that the whole test set has.
+    """Measure a model on each site's test examples.
 
-    A metric is NaN if a site's examples do not define it. **Shapes**: ``vector`` (D,), ``sites`` (N,).
+    Args:
+        task: The task that computes the metrics.
+        vector: The model, of shape (D,).
+        test: The test examples of all sites.
+        sites: The site of each example, of shape (N,), or None if there are no sites.
+        metrics: The names of the metrics that the whole test set has.
+
+    Returns:
+        A row for each site, with ``site``, ``examples`` and the metrics. A metric is NaN if a site's examples do not
+        define it.
     """
     if sites is None:
         return []
+
     names, members = np.unique(sites, return_inverse=True)
     undefined = dict.fromkeys(metrics, math.nan)
     return [
@@ -59,7 +79,7 @@ def measure_sites(
 
 
 def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:
-    """Return the rows of :func:`measure_sites` for a script, whose examples stand for its sites. **Shapes**: (D,)."""
+    """Return the rows of :func:`measure_sites` for a script, whose examples stand for its sites."""
     sites = (nodes[index : index + 1] for index in range(len(nodes)))
     return [
         {"site": f"trainer-{index}", "examples": task.evaluate(vector, site).examples, **measure(task, vector, site)}
@@ -70,25 +90,44 @@ def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[st
 def segment_samples(
     task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None
 ) -> dict[str, npt.NDArray[np.uint8]]:
-    """Return the task's ``segment`` of the middle test example of the first sites, or else of a few, by a title.
+    """Segment the middle test example of each of the first sites, or else a few that are spread over the test set.
 
-    The result is empty if the model predicts no masks. **Shapes**: ``vector`` (D,), ``sites`` (N,).
+    Args:
+        task: The task, which may be one without masks.
+        vector: The model, of shape (D,).
+        test: The test examples.
+        sites: The site of each example, of shape (N,), or None if there are no sites.
+
+    Returns:
+        The pictures of the task's ``segment`` by title. There are none if the model predicts no masks.
     """
     if not has_capability(task, SegmentingTask) or not len(test):
         return {}
+
     parts = np.arange(len(test)) * _SHOWN_MASKS // len(test) if sites is None else sites
+    _, part_numbers = np.unique(parts, return_inverse=True)
+
     pictures = {}
-    for rows in list_members(np.unique(parts, return_inverse=True)[1])[:_SHOWN_MASKS]:
+    for rows in list_members(part_numbers)[:_SHOWN_MASKS]:
         row = rows[len(rows) // 2]
-        if (picture := task.segment(vector, test[row : row + 1])) is not None:
-            pictures[f"test example {row}" if sites is None else str(sites[row])] = picture
+        picture = task.segment(vector, test[row : row + 1])
+        if picture is not None:
+            title = f"test example {row}" if sites is None else str(sites[row])
+            pictures[title] = picture
     return pictures
 
 
 def measure_alone(
     task: Task, vectors: Mapping[str, Vector], splits: Splits, metrics: Iterable[str]
 ) -> list[dict[str, Any]]:
-    """Return the rows of :func:`measure_sites` for each site's own model. **Shapes**: ``vectors`` (D,) each."""
+    """Return the rows of :func:`measure_sites` for each site's own model.
+
+    Args:
+        task: The task that computes the metrics.
+        vectors: The model of each site, of shape (D,), by the site's name.
+        splits: The data, with the site of each test example.
+        metrics: The names of the metrics that the whole test set has.
+    """
     undefined = dict.fromkeys(metrics, math.nan)
     rows = []
     for site, vector in vectors.items():
@@ -99,9 +138,17 @@ def measure_alone(
 
 
 def train_sites_alone(task: Task, first: Vector, splits: Splits, rounds: Sequence[TrainSettings]) -> dict[str, Vector]:
-    """Return the result of :func:`train_alone` for each site that has training and test examples."""
+    """Return the model that each site gets without a chain, if it has training and test examples.
+
+    Args:
+        task: The task that trains.
+        first: The model with which all sites start, of shape (D,).
+        splits: The data, with the site of each example.
+        rounds: The training settings of each of the chain's rounds.
+    """
     if splits.groups is None or splits.test_groups is None:
         return {}
+
     vectors = {}
     for site in np.intersect1d(splits.groups, splits.test_groups).tolist():
         train = splits.train[np.flatnonzero(splits.groups == site)]
@@ -113,21 +160,28 @@ def train_sites_alone(task: Task, first: Vector, splits: Splits, rounds: Sequenc
 def train_alone(
     task: Task, first: Vector, train: Examples, validation: Examples, rounds: Sequence[TrainSettings]
 ) -> Vector:
-    """Return the model that one party gets without a chain. **Shapes**: (D,).
+    """Return the model that one party gets without a chain, of shape (D,).
 
-    It starts from ``first``, and trains :data:`ALONE_FACTOR` times with the settings of each of the ``rounds``. It
-    keeps the model with the lowest loss on its validation examples, or the last one if it has none.
+    Args:
+        task: The task that trains.
+        first: The model to start with.
+        train: The party's training examples.
+        validation: Its validation examples. The model with the lowest loss on them is returned, or the last one if
+            there are none.
+        rounds: The training settings of each of the chain's rounds. Each is used :data:`ALONE_FACTOR` times.
     """
     vector = first
     best = first
     lowest = math.inf
     state = b""
+
     for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
         if is_stateful(task):
             result, state = task.train_with_state(vector, train, settings, seed, state)
         else:
             result = task.train(vector, train, settings, seed)
         vector = result.vector
+
         loss = task.evaluate(vector, validation).loss if len(validation) else -seed
         if loss < lowest:
             lowest = loss

@@ -55,9 +55,16 @@ FORMAT = "flobc-table-1"
 
 @dataclass(frozen=True)
 class Label:
-    """The column to predict: one of ``classes``, or if there are none a number, which is standardised.
+    """The column to predict: a class, or a number that is standardised.
 
-    The ``event`` is the last class. ``missing`` and ``limits`` are as for any column.
+    Attributes:
+        name: The column's name.
+        classes: The names of the classes; empty for a number.
+        mean: The mean of a number in the training data.
+        scale: Its standard deviation.
+        event: The class that is the event, if one is known. It is the last class.
+        missing: The codes that mean a missing value.
+        limits: Pairs of a text such as ``<10`` and the number that it counts as.
     """
 
     name: str
@@ -112,7 +119,8 @@ class TableEncoding:
         """Return what the model predicts, with the event and its time."""
         label = self.label
         event = f", with the event {label.classes[-1]!r}" if label.event or len(label.classes) == 2 else ""
-        return f"{label.name}{event}{f' at the time {self.time.name}' if self.time else ''}"
+        time = f" at the time {self.time.name}" if self.time else ""
+        return f"{label.name}{event}{time}"
 
     def describe_codes(self) -> str:
         """Return the missing codes and the limits of all columns, or an empty text if there are none."""
@@ -127,8 +135,11 @@ class TableEncoding:
     def encode(self, table: Table) -> npt.NDArray[Any]:
         """Return the inputs of the model. Columns are found by name, so their order does not matter.
 
-        **Shapes**: (N, width) numbers, or (N,) texts. **Raises** DataError if a column is missing or holds
-        something else.
+        Returns:
+            Numbers of shape (N, width), or texts of shape (N,) for a pretrained model.
+
+        Raises:
+            DataError: A column is missing, or holds something else.
         """
         _require_columns(table, self.inputs)
         if self.text is not None:
@@ -136,12 +147,17 @@ class TableEncoding:
         return np.column_stack([encode(column, table) for column in self.columns if column.width])
 
     def describe_changes(self, table: Table) -> list[str]:
-        """Return how many cells of which columns :meth:`encode` cuts, fills in or ignores. **Raises** DataError."""
+        """Return how many cells of which columns :meth:`encode` cuts, fills in or ignores.
+
+        Raises:
+            DataError: A cell does not fit its column's kind.
+        """
         changes: dict[str, Counter[str]] = {}
         for column in self.columns:
             for change, count in count_changes(column, table).items():
                 if count:
                     changes.setdefault(change, Counter())[column.name] = count
+
         notes = []
         for change, counts in changes.items():
             shown = ", ".join(f"{count} in {name}" for name, count in counts.most_common(_SHOWN))
@@ -149,35 +165,23 @@ class TableEncoding:
         return notes
 
     def encode_labels(self, table: Table) -> npt.NDArray[Any]:
-        """Return class numbers as int64, or standardised targets as float32. **Shapes**: (N,). **Raises** DataError."""
-        cells = table.columns[self.label.name]
-        label = self.label
-        if not label.classes:
-            numbers = read_numbers(label.column, table)
-            for row in np.flatnonzero(np.isnan(numbers)).tolist():
-                raise DataError(
-                    f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model predicts a number; "
-                    "correct it, or leave it empty."
-                )
-            return ((numbers - label.mean) / label.scale).astype(np.float32)
-        indices = {value: index for index, value in enumerate(label.classes)}
-        values = _name_classes(cells, table.decimal)
-        for row, value in enumerate(values):
-            if value not in indices:
-                raise DataError(
-                    f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
-                    f"{', '.join(label.classes[:10])}; correct it, or begin a chain whose schema has it as a class "
-                    "or as missing."
-                )
-        return np.array([indices[value] for value in values], dtype=np.int64)
+        """Return class numbers as int64, or standardised targets as float32, of shape (N,).
+
+        Raises:
+            DataError: A row has an unknown class, or lacks a number.
+        """
+        return _encode_classes(self.label, table) if self.label.classes else _encode_targets(self.label, table)
 
     def encode_outcomes(self, table: Table) -> npt.NDArray[Any]:
         """Like :meth:`encode_labels`, but for survival return (N, 2): the time, and 1 for the event or else 0."""
         labels = self.encode_labels(table)
         if self.time is None:
             return labels
+
         times = read_numbers(self.time, table)
-        for row in np.flatnonzero(times < 0).tolist():
+        is_negative = times < 0
+        if is_negative.any():
+            row = int(is_negative.argmax())
             raise DataError(
                 f"{table.locate(row)} has the negative time {times[row]:g} in column {self.time.name!r}; correct it, "
                 'or list it in the schema under "missing".'
@@ -190,12 +194,38 @@ class TableEncoding:
 
     def to_json(self) -> dict[str, Any]:
         """Return the encoding as JSON data. Fields with their default value are left out."""
-        return {
-            "format": FORMAT,
-            "label": _pack(self.label),
-            "columns": [_pack(column) for column in self.columns],
-            **({"split_by": self.split_by} if self.split_by else {}),
-        }
+        data = {"format": FORMAT, "label": _pack(self.label), "columns": [_pack(column) for column in self.columns]}
+        if self.split_by:
+            data["split_by"] = self.split_by
+        return data
+
+
+def _encode_targets(label: Label, table: Table) -> npt.NDArray[np.float32]:
+    numbers = read_numbers(label.column, table)
+    is_missing = np.isnan(numbers)
+    if is_missing.any():
+        row = int(is_missing.argmax())
+        raise DataError(
+            f"{table.locate(row)} has the {label.name} {table.columns[label.name][row]!r}, but the model predicts a "
+            "number; correct it, or leave it empty."
+        )
+
+    return ((numbers - label.mean) / label.scale).astype(np.float32)
+
+
+def _encode_classes(label: Label, table: Table) -> npt.NDArray[np.int64]:
+    cells = table.columns[label.name]
+    values = _name_classes(cells, table.decimal)
+    indices = {value: index for index, value in enumerate(label.classes)}
+
+    for row, value in enumerate(values):
+        if value not in indices:
+            raise DataError(
+                f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
+                f"{', '.join(label.classes[:10])}; correct it, or begin a chain whose schema has it as a class "
+                "or as missing."
+            )
+    return np.array([indices[value] for value in values], dtype=np.int64)
 
 
 def _require_columns(table: Table, names: Sequence[str]) -> None:
@@ -208,7 +238,11 @@ def _require_columns(table: Table, names: Sequence[str]) -> None:
 
 
 def read_encoding(data: Any, name: str) -> TableEncoding:
-    """Return the encoding that ``to_json`` wrote. ``name`` is the file's, for messages. **Raises** DataError."""
+    """Return the encoding that ``to_json`` wrote. ``name`` is the file's, for messages.
+
+    Raises:
+        DataError: The data is not such an encoding, or its entries do not fit together.
+    """
     try:
         if data["format"] != FORMAT:
             raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
@@ -223,19 +257,23 @@ def read_encoding(data: Any, name: str) -> TableEncoding:
 
 
 def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
-    """Check that the entries, which a user may have edited, fit together. **Raises** ValueError."""
+    """Check that the entries, which a user may have edited, fit together."""
     for column in (label.column, *columns):
         if column.kind not in get_args(Kind):
             raise ValueError(f"the kind of {column.name!r} is {column.kind!r}, not one of {', '.join(get_args(Kind))}")
         if column.scale == 0 and column.kind in ("number", "date"):
             raise ValueError(f"the scale of {column.name!r} is 0")
+
     if label.event and label.event not in label.classes:
         raise ValueError(f"the event {label.event!r} is not among the classes of {label.name!r}")
-    for name in sorted(set(label.classes) & set(label.missing)):
-        raise ValueError(f"{name!r} is both a class and a missing code of {label.name!r}")
+    ambiguous = set(label.classes) & set(label.missing)
+    if ambiguous:
+        raise ValueError(f"{min(ambiguous)!r} is both a class and a missing code of {label.name!r}")
+
     times = [column.name for column in columns if column.kind == "time"]
     if times and (len(times) > 1 or not label.event or any(column.kind == "text" for column in columns)):
         raise ValueError('survival needs one column of the kind time, none of the kind text, and the label\'s "event"')
+
     name, count = Counter(each.name for each in (label.column, *columns)).most_common(1)[0]
     if count > 1:  # a report would describe it in two ways, and one could give away what the other hides
         raise ValueError(f"{name!r} is listed twice")
@@ -244,19 +282,23 @@ def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
 
 
 def _pack(item: Label | Column) -> dict[str, Any]:
-    values = {field.name: getattr(item, field.name) for field in dataclasses.fields(item)}
-    packed = {
-        field.name: list(value) if isinstance(value := values[field.name], tuple) else value
-        for field in dataclasses.fields(item)
-        if values[field.name] != field.default
-    }
-    return {**packed, "limits": dict(item.limits)} if item.limits else packed
+    """Return the fields that differ from their defaults, as JSON data."""
+    packed: dict[str, Any] = {}
+    for field in dataclasses.fields(item):
+        value = getattr(item, field.name)
+        if value != field.default:
+            packed[field.name] = list(value) if isinstance(value, tuple) else value
+
+    if item.limits:
+        packed["limits"] = dict(item.limits)
+    return packed
 
 
 def _unpack(kind: type[Any], data: dict[str, Any]) -> Any:
     known = [field.name for field in dataclasses.fields(kind)]
-    for key in sorted(data.keys() - known):
-        raise ValueError(f"{data['name']!r} has the entry {key!r}, which is not one of {', '.join(known)}")
+    unknown = data.keys() - known
+    if unknown:
+        raise ValueError(f"{data['name']!r} has the entry {min(unknown)!r}, which is not one of {', '.join(known)}")
     return kind(**{key: _unpack_entry(data["name"], key, value) for key, value in data.items()})
 
 
@@ -271,12 +313,15 @@ def _unpack_entry(name: str, key: str, value: Any) -> Any:
         numbers = parse_numbers(["".join(text.split()) for text in value], ",")
         require(bool(np.isnan(numbers).all()), "texts such as <10, and no plain numbers")
         return tuple(sorted(value.items()))
+
     if key in ("classes", "values", "missing"):
         require(isinstance(value, list), "a list")
         texts = tuple(map(_name_code, value))
         require(all(isinstance(text, str) for text in texts), "texts or numbers")
         return texts
-    value = _name_code(value) if key == "event" else value
+
+    if key == "event":
+        value = _name_code(value)
     if key in ("mean", "scale"):
         require(_is_number(value), "a number")
     elif key == "gaps":
@@ -295,20 +340,31 @@ def _name_code(value: Any) -> Any:
 
 
 def drop_unlabelled(table: Table, label: Label, time: Column | None = None) -> tuple[Table, list[int]]:
-    """Return a table of the rows that have a label, and a ``time`` if one is given, and their places.
+    """Choose the rows that have a label.
 
-    **Raises** DataError if there are none.
+    Args:
+        table: The rows to choose from.
+        label: The label, with its missing codes.
+        time: For survival, the column of the times, which a row must have too.
+
+    Returns:
+        A table of the chosen rows, and their indices in ``table``.
+
+    Raises:
+        DataError: A column is missing, or no row remains.
     """
     name = label.name
     if name not in table.columns:
         names = ", ".join(list(table.columns)[:20])
         wanted = f"no column {name!r}{suggest(name, table.columns)}" if name else "several columns."
         raise DataError(f"{table.name} has {wanted} Name the column to predict with --label, one of: {names}.")
+
     is_absent = _mark_unlabelled(table, label)
     if time is not None and not is_absent.all():
         name = time.name
         _require_columns(table, [name])
         is_absent |= np.isnan(read_numbers(time, table))
+
     rows = np.flatnonzero(~is_absent).tolist()
     if not rows:
         raise DataError(f"The column {name!r} of {table.name} is empty, so there is nothing to learn; choose another.")
@@ -320,6 +376,7 @@ def _mark_unlabelled(table: Table, label: Label) -> npt.NDArray[np.bool_]:
     is_declared = mark_declared_missing(label.column, table)
     is_text = np.isnan(parse_numbers(cells, table.decimal))
     texts = {cells[row] for row in np.flatnonzero(is_text & ~is_declared).tolist()}
+
     is_number = not is_text.all() and all(text.lower() in NO_NUMBER or LIMIT.match(text) for text in texts)
     words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
     absent = {text for text in texts if text.lower() in (MISSING if text in label.classes else words)}
@@ -335,18 +392,26 @@ def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
         column = guess_codes(plain, table)
     else:
         column = replace(plain, missing=tuple(suspect_codes(plain, table)))
+
     coded = Label(name, missing=column.missing, limits=column.limits)
     if coded.limits:
         return coded
-    return replace(
-        coded, classes=recognise_label(drop_unlabelled(table, coded)[0], name, is_partial=is_partial).classes
-    )
+
+    labelled, _ = drop_unlabelled(table, coded)
+    return replace(coded, classes=recognise_label(labelled, name, is_partial=is_partial).classes)
 
 
 def choose_event(label: Label, event: str, *, has_time: bool, is_partial: bool = False) -> Label:
-    """Return the label with the ``event`` that the user names, or else with the one that its classes suggest.
+    """Return the label with the event that the user names, or else with the one that its classes suggest.
 
-    **Raises** DataError if the label has no such class, or survival would rest on a guess (RESULTS-19).
+    Args:
+        label: A label without an event.
+        event: The user's ``--event``, or an empty text.
+        has_time: Whether the model predicts survival, which needs an event.
+        is_partial: Whether other parties' tables may have further classes.
+
+    Raises:
+        DataError: The label has no such class, or survival would rest on a guess (RESULTS-19).
     """
     if not event and not has_time:
         return label.with_event(guess_event(label.classes))
@@ -355,9 +420,11 @@ def choose_event(label: Label, event: str, *, has_time: bool, is_partial: bool =
             f"The label {label.name!r} has {len(label.classes) or 'no'} classes, so it does not say whether an event "
             "happened; give --label a column with two classes, and for survival give the duration to --time."
         )
+
     if not event and not REVERSED_NAME.search(label.name):
         event = guess_event(label.classes)
-    if event not in label.classes and not (event and is_partial and len(label.classes) == 1):
+    may_be_elsewhere = event and is_partial and len(label.classes) == 1  # only other parties may have this class
+    if event not in label.classes and not may_be_elsewhere:
         problem = f"has no class {event!r}" if event else "does not show which class is the event"
         raise DataError(f"The label {label.name!r} {problem}; give --event one of: {', '.join(label.classes[:10])}.")
     return label.with_event(event)
@@ -366,24 +433,27 @@ def choose_event(label: Label, event: str, *, has_time: bool, is_partial: bool =
 def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
     """Return whether a column holds classes or numbers. If the table ``is_partial``, others may have further classes.
 
-    **Raises** DataError if nothing can be learnt from the column, or a few of its cells keep it from being a number.
+    Raises:
+        DataError: Nothing can be learnt from the column, or a few of its cells keep it from being a number.
     """
     cells = table.columns[name]
     numbers = parse_numbers(cells, table.decimal)
     classes = Counter(_name_classes(cells, table.decimal))
     if len(classes) < 2 and not is_partial:
         raise DataError(f"Every {name} in {table.name} is {cells[0]!r}, so there is nothing to learn; choose another.")
+
     if not np.isnan(numbers).any():
         is_few = len(classes) <= _MAX_NUMBERED_CLASSES and len(cells) >= _PER_CLASS * len(classes)
-        if not (is_few and bool(np.all(numbers == np.floor(numbers)))):
-            return Label(name)
-        return Label(name, tuple(sorted(classes, key=float)))
+        is_whole = bool(np.all(numbers == np.floor(numbers)))
+        return Label(name, tuple(sorted(classes, key=float))) if is_few and is_whole else Label(name)
+
     texts = _find_texts_among_numbers(cells, numbers)
     if 0 < len(texts) <= _STRAY * len(cells):
         raise DataError(
             f"{table.locate(texts[0])} has the {name} {cells[texts[0]]!r}, where nearly all other values are numbers; "
             "correct it, or leave it empty. If the numbers are classes, write a letter before each."
         )
+
     if 2 * len(classes) > len(cells) and len(cells) >= _PER_CLASS:
         raise DataError(
             f"The column {name!r} of {table.name} has {len(classes)} different texts in {len(cells)} rows, which is "
@@ -395,18 +465,22 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
 def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
     """Return a question if the label has classes only because of the texts among its numbers."""
     cells = table.columns[label.name]
+    texts = _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal))
+    if not label.classes or not texts:
+        return []
+
+    row = texts[0]
     return [
         f"{table.locate(row)} has the {label.name} {cells[row]!r}, so each number in this column is learnt as a class, "
         f"{len(label.classes)} classes in all; are they classes, as guessed?"
-        for row in _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal))[:1]
-        if label.classes
     ]
 
 
 def _find_texts_among_numbers(cells: Sequence[str], numbers: npt.NDArray[np.float64]) -> list[int]:
     """Return the rows with a text, if the other cells are too many different numbers for classes, or not whole."""
     values = np.unique(numbers[~np.isnan(numbers)])
-    if len(values) <= (_PER_CLASS if (values % 1).any() else _MAX_NUMBERED_CLASSES):
+    most_classes = _PER_CLASS if (values % 1).any() else _MAX_NUMBERED_CLASSES
+    if len(values) <= most_classes:
         return []
     return [row for row in np.flatnonzero(np.isnan(numbers)).tolist() if cells[row].lower() not in NO_NUMBER]
 
@@ -428,9 +502,16 @@ def recognise_columns(table: Table, label: str, unused: Mapping[str, str]) -> tu
 
 
 def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text: str) -> tuple[Column, ...]:
-    """Like :func:`recognise_columns`, for a model that reads only the column ``text``. If that is empty, it is found.
+    """Like :func:`recognise_columns`, for a model that reads only one column of text.
 
-    **Raises** DataError if there is no such column, or it must not be learnt from.
+    Args:
+        table: The rows.
+        label: The name of the column to predict.
+        unused: The columns not to learn from, with the reasons.
+        text: The name of the column to read. If it is empty, the column is found.
+
+    Raises:
+        DataError: There is no such column, or it must not be learnt from.
     """
     names = [name for name in table.columns if name != label]
     free = [name for name in names if name not in unused]
@@ -440,6 +521,7 @@ def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text
             f"{table.name} has no column {text!r} to learn from{suggest(text, free)} Give --text one of: "
             f"{', '.join(free[:20])}."
         )
+
     return tuple(
         Column(name, "text") if name == text else Column(name, "unused", why=unused.get(name, "not the text"))
         for name in names
@@ -455,7 +537,13 @@ def is_fitted_to(encoding: TableEncoding, training: Table) -> bool:
 def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> TableEncoding:
     """Return the encoding with means, scales and categories of the training data, and of no other data.
 
-    **Raises** DataError if there is no column to learn from.
+    Args:
+        label: The column to predict, with its classes.
+        columns: What each other column holds.
+        training: The rows for training.
+
+    Raises:
+        DataError: There is no column to learn from.
     """
     fitted = tuple(fit(column, training) for column in columns)
     if not TableEncoding(label, fitted).inputs:
@@ -470,7 +558,11 @@ def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> Ta
 
 
 def refit_encoding(edited: TableEncoding, training: Table) -> TableEncoding:
-    """Return a schema that a user has edited, with the means, scales and values that follow. **Raises** DataError."""
+    """Return a schema that a user has edited, with the means, scales and values that follow.
+
+    Raises:
+        DataError: A column is missing, or a cell does not fit its column's kind.
+    """
     _require_columns(training, [column.name for column in edited.columns if column.kind != "unused"])
     columns = tuple(refit(column, training) for column in edited.columns)
     return replace(edited, label=_fit_label(edited.label, training), columns=columns)

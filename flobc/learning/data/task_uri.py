@@ -1,4 +1,4 @@
-"""The names of tasks for a person's own data, such as ``data:patients.csv?label=outcome&model=linear``."""
+"""The names of tasks for a user's own data, such as ``data:patients.csv?label=outcome&model=linear``."""
 
 from __future__ import annotations
 
@@ -53,51 +53,68 @@ class Tuning:
 
 
 def parse_tuning(text: str, *, has_chats: bool = True) -> Tuning:
-    """Parse the value of ``--tune``. **Raises** UsageError.
+    """Parse the value of ``--tune``.
 
-    >>> parse_tuning("lora:rank=16").rank
-    16
+    Raises:
+        UsageError: The method is unknown, or an argument is unknown, repeated or invalid.
+
+    Examples:
+        >>> parse_tuning("lora:rank=16").rank
+        16
     """
     method, _, arguments = (text or TUNINGS[0]).partition(":")
     if method not in TUNINGS:
         raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {method!r}.")
+
     known = [] if method == ALL_WEIGHTS else ["rank"]
     if has_chats:
         known += ["base", "max_length", "micro_batch_size"]
-    bases = _BASES[:2] if method == ALL_WEIGHTS else _BASES
+
     values: dict[str, Any] = {}
-    for name, _, value in (part.partition("=") for part in arguments.split(",") if part):
+    for argument in filter(None, arguments.split(",")):
+        name, _, value = argument.partition("=")
         if name not in known or name in values:
             raise UsageError(
                 f"For this data, --tune {method} takes {', '.join(known) or 'no arguments'}, each once; not {name!r}."
             )
-        if not (value in bases if name == "base" else value.isdecimal() and int(value)):
-            expected = f"one of {', '.join(bases)}" if name == "base" else "a whole number above 0"
-            raise UsageError(f"{name} of --tune {method} must be {expected}, not {value!r}.")
-        values[name] = value if name == "base" else int(value)
+        values[name] = _parse_tuning_argument(method, name, value)
     return Tuning(method, **values)
+
+
+def _parse_tuning_argument(method: str, name: str, value: str) -> str | int:
+    if name == "base":
+        bases = _BASES[:2] if method == ALL_WEIGHTS else _BASES
+        if value not in bases:
+            raise UsageError(f"{name} of --tune {method} must be one of {', '.join(bases)}, not {value!r}.")
+        return value
+
+    if not value.isdecimal() or int(value) == 0:
+        raise UsageError(f"{name} of --tune {method} must be a whole number above 0, not {value!r}.")
+    return int(value)
 
 
 @dataclass(frozen=True)
 class TaskUri:
-    """A file or folder, and the options of the task. All of them are empty by default.
+    """A file or folder, and the options of the task. All options are empty by default.
 
-    - ``label``: the column to predict.
-    - ``event``: the label's class that is the event.
-    - ``time``: the column with the time to the event or to censoring. The model then predicts survival.
-    - ``partition_by``: the column that says whose data a row is.
-    - ``schema``: a file with the encoding of the columns (``flobc data describe``).
-    - ``size``: the size of images in pixels.
-    - ``model``: the name of the model. A name with a slash is a pretrained model, on the hub or in a folder.
-    - ``group_by``: the column whose rows with one value stay together in training, validation or test.
-    - ``split_by``: the time column. The oldest rows are for training, and the newest for the test.
-    - ``drop``: the columns not to learn from. The name may have this option several times.
-    - ``class_weight``: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
-    - ``text``: the column that a pretrained model reads.
-    - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights (:class:`Tuning`).
-    - ``kind``: ``chats`` if the path is a folder of chat files.
-    - ``start_from``: an exported model, whose weights and encoding the chain begins with.
-    - ``where``: eligibility criteria such as ``age>=18``, which a row must all meet. It may also occur several times.
+    Attributes:
+        path: The file or folder with the data.
+        label: The column to predict.
+        partition_by: The column that says whose data a row is.
+        schema: A file with the encoding of the columns (``flobc data describe``).
+        size: The size of images in pixels.
+        model: The name of the model. A name with a slash is a pretrained model, on the hub or in a folder.
+        group_by: The column whose rows with one value stay together in training, validation or test.
+        drop: The columns not to learn from. The name may have this option several times.
+        class_weight: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
+        text: The column that a pretrained model reads.
+        tune: What is trained of a pretrained model: ``lora`` or ``all`` weights (:class:`Tuning`).
+        start_from: An exported model, whose weights and encoding the chain begins with.
+        split_by: The time column. The oldest rows are for training, and the newest for the test.
+        where: Eligibility criteria such as ``age>=18``, which a row must all meet. It may also occur several times.
+        kind: ``chats`` if the path is a folder of chat files.
+        event: The label's class that is the event.
+        time: The column with the time to the event or to censoring. The model then predicts survival.
     """
 
     path: str
@@ -121,14 +138,17 @@ class TaskUri:
     def __post_init__(self) -> None:
         for criterion in self.where:
             parse_criterion(criterion)
+
         if self.kind not in ("", CHAT_KIND):
             raise UsageError(f"The kind of data can only be {CHAT_KIND}, not {self.kind!r}.")
         if self.has_chats:
             self._validate_for_chats()
+
         parse_tuning(self.tune, has_chats=self.has_chats)
         for name in ("text", "tune"):
             if getattr(self, name) and not is_pretrained(self.model):
                 raise UsageError(f"--{name} needs a pretrained model; name one, such as --model {TEXT_MODEL}.")
+
         if self.size and not (self.size.isdecimal() and int(self.size) >= 8):
             raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {self.size!r}.")
 
@@ -153,10 +173,14 @@ class TaskUri:
 
 
 def parse_criterion(text: str) -> tuple[str, str, str]:
-    """Return the column, the sign and the value of an eligibility criterion. **Raises** UsageError.
+    """Return the column, the sign and the value of an eligibility criterion.
 
-    >>> parse_criterion("age >= 18")
-    ('age', '>=', '18')
+    Raises:
+        UsageError: The text is not one comparison.
+
+    Examples:
+        >>> parse_criterion("age >= 18")
+        ('age', '>=', '18')
     """
     match = _CRITERION.fullmatch(text.strip())
     if match is None or not text.isprintable():
@@ -182,7 +206,11 @@ def list_classes(encoding: Mapping[str, Any]) -> list[str]:
 
 
 def require_private_encoding(options: TaskUri) -> None:
-    """Check that a table is encoded by a schema, as differential privacy requires. **Raises** UsageError."""
+    """Check that a table is encoded by a schema, as differential privacy requires.
+
+    Raises:
+        UsageError: The task has no schema.
+    """
     if not options.schema:
         raise UsageError(
             "With differential privacy, your own table needs a --schema that was made from other data. Otherwise each "
@@ -197,17 +225,24 @@ def is_pretrained(model: str) -> bool:
 
 
 def parse_data_name(text: str) -> TaskUri:
-    """Parse what follows ``data:``. **Raises** UsageError for an unknown option."""
+    """Parse what follows ``data:``.
+
+    Raises:
+        UsageError: The path is missing, or an option is unknown or invalid.
+    """
     path, _, rest = text.partition("?")
     known = [item.name for item in fields(TaskUri)[1:]]
     pairs = parse_qsl(rest, keep_blank_values=True)
     options = {name: value for name, value in pairs if name not in _REPEATABLE}
+
     for name in options:
         if name not in known:
             raise UsageError(f"The task data has no option {name!r}{suggest(name, known)} Use {', '.join(known)}.")
     if not path:
         raise UsageError("The task data needs a file or folder, such as data:patients.csv?label=outcome.")
-    drop, where = (tuple(value for name, value in pairs if name == each and value) for each in _REPEATABLE)
+
+    drop = tuple(value for name, value in pairs if name == "drop" and value)
+    where = tuple(value for name, value in pairs if name == "where" and value)
     return TaskUri(path, drop=drop, where=where, **options)
 
 
@@ -220,10 +255,12 @@ def is_inside(path: str) -> bool:
 def validate_paths(task: str) -> None:
     """Check that a task's name, which another party may have chosen, stays in its data (CHAIN-36).
 
-    **Raises** UsageError.
+    Raises:
+        UsageError: A path leads outside the data directory.
     """
     if not task.startswith(f"{PREFIX}:"):
         return
+
     options = parse_data_name(task.removeprefix(f"{PREFIX}:"))
     for path in (options.path, options.schema, options.model, options.start_from):
         if not is_inside(path):

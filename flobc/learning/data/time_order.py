@@ -33,19 +33,25 @@ _STANDARD_ERRORS = 4
 
 
 def read_times(table: Table, column: str) -> Numbers:
-    """Return a number for each row that grows with time. **Shapes**: (N,). **Raises** DataError if a row has none."""
+    """Return a number for each row that grows with time.
+
+    Raises:
+        DataError: The column is missing, or a row has no time.
+    """
     if column not in table.columns:
         raise DataError(
             f"{table.name} has no column {column!r}{suggest(column, table.columns)} Give --split-by one of: "
             f"{', '.join(list(table.columns)[:20])}."
         )
+
     times = _parse_times(table, column)
     if np.isnan(times).all():
         raise DataError(
             f"--split-by needs numbers, or dates in one format such as 2024-12-31, but the column {column!r} of "
             f"{table.name} has other values; to keep rows with equal values together, use --group-by."
         )
-    for row in np.flatnonzero(np.isnan(times)).tolist():
+    if np.isnan(times).any():
+        row = int(np.isnan(times).argmax())
         raise DataError(
             f"{table.locate(row)} has no time in column {column!r}, which --split-by needs; fill it in, or remove the "
             "row."
@@ -58,6 +64,7 @@ def _parse_times(table: Table, name: str) -> Numbers:
     for form, pattern in _MONTH_FORMATS.items():  # first, because 01.2020 is also a number
         if all(re.fullmatch(pattern, cell) for cell in cells if cell):
             return parse_dates(cells, form)
+
     column = recognise_kind(table, name)
     if column.kind in ("date", "number"):
         return read_numbers(replace(column, missing=()), table)  # only the schema can confirm a missing code
@@ -67,43 +74,65 @@ def _parse_times(table: Table, name: str) -> Numbers:
 def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | None) -> list[Indices]:
     """Return the rows for training, validation and test, from old to new. Rows of one time stay together.
 
-    Validation and test each get about ``share`` of the rows, unless ``given`` names their rows already.
-    **Shapes**: ``times`` and ``given`` (N,). **Raises** DataError if nothing, or too little, is left to divide.
+    Args:
+        times: A number for each row that grows with time, of shape (N,).
+        share: About this share of the rows is for validation, and again for the test.
+        given: The part that the files prescribe for each row, if any. Only missing parts are taken from training.
+
+    Raises:
+        DataError: Nothing, or too little, is left to divide.
     """
     parts = {name: np.flatnonzero(given == name) for name in ("validation", "test")}
     wanted = [name for name, rows in parts.items() if not len(rows)]
     if not wanted:
         raise DataError("The files already say which rows are for validation and test; leave out --split-by.")
+
     free = np.setdiff1d(np.arange(len(times)), np.concatenate(list(parts.values())))
     size = int(len(free) * share)
     while wanted:
         values, older = np.unique(np.sort(times[free]), return_index=True)
         if len(values) <= len(wanted):
             raise DataError(f"--split-by needs at least {len(wanted) + 1} different times, but finds {len(values)}.")
-        # Each earlier part needs its own time.
-        start = values[len(wanted) + np.abs(len(free) - older[len(wanted) :] - size).argmin()]
+
+        # The newest part begins at the time that comes closest to its size. Each earlier part needs its own time.
+        reserved = len(wanted)
+        sizes = len(free) - older[reserved:]
+        start = values[reserved + np.abs(sizes - size).argmin()]
         parts[wanted.pop()] = free[times[free] >= start]
         free = free[times[free] < start]
     return [free, parts["validation"], parts["test"]]
 
 
 def describe_periods(table: Table, column: str, times: Numbers, parts: Sequence[Indices]) -> str:
-    """Return the number of rows and the first and last time of training, validation and test."""
+    """Return the number of rows and the first and last time of training, validation and test.
+
+    Args:
+        table: The rows.
+        column: The column whose cells are shown as the times.
+        times: The same times as numbers, of shape (N,).
+        parts: The rows of the three parts.
+    """
     cells = table.columns[column]
-    periods = (
-        f"{name} {len(rows)} rows, {cells[rows[times[rows].argmin()]]} to {cells[rows[times[rows].argmax()]]}"
-        for name, rows in zip(("training", "validation", "test"), parts, strict=True)
-    )
+    periods = []
+    for name, rows in zip(("training", "validation", "test"), parts, strict=True):
+        oldest = rows[times[rows].argmin()]
+        newest = rows[times[rows].argmax()]
+        periods.append(f"{name} {len(rows)} rows, {cells[oldest]} to {cells[newest]}")
     return f"split by {column}: {'; '.join(periods)}"
 
 
 def describe_time_order(table: Table, names: Sequence[str], labels: npt.NDArray[Any], *, has_groups: bool) -> list[str]:
-    """Return a warning for a table that is split at random, if it looks ordered by one of the columns ``names``.
+    """Return a warning for a table that is split at random, if it looks ordered in time.
 
-    **Shapes**: ``labels`` (N,), class numbers or targets.
+    Args:
+        table: The rows.
+        names: The columns that may hold the time.
+        labels: Class numbers or targets, of shape (N,).
+        has_groups: Whether rows belong to persons or sites, which also explains similar labels in neighbouring rows.
     """
     if len(table) < _FEWEST_ROWS:
         return []
+
     risk = "but its rows are split at random, so the test results may be far better than on later rows"
     for name in names:
         if _orders_rows(table, name, labels):
@@ -111,6 +140,7 @@ def describe_time_order(table: Table, names: Sequence[str], labels: npt.NDArray[
                 f"{table.name} looks ordered in time by {name!r}, {risk}; test on the newest rows with --split-by "
                 f"{shlex.quote(name)}."
             ]
+
     if labels.dtype.kind == "f" and not has_groups and _correlate(labels) > _SMOOTH and not _is_sorted(labels):
         return [
             f"{table.name} has nearly equal labels in neighbouring rows, like a time series, {risk}; name a column "
@@ -124,14 +154,17 @@ def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
     is_date = "timestamp" in words or any(map(_DATE.match, table.columns[name][:_FEWEST_ROWS]))
     if not (is_date or _TIME_NAME.search(words)) or re.search(r"birth|born|\bdob\b", words):
         return False
+
     try:
         times = _parse_times(table, name)
     except DataError:  # --split-by could not read this column either
         return False
+
     # Shuffled, because rows of one time may be sorted by their label.
     rows = np.random.default_rng(0).permutation(np.flatnonzero(~np.isnan(times)))
     if len(np.unique(times[rows])) < 3:
         return False
+
     by_time = labels[rows[np.argsort(times[rows], kind="stable")]]
     # A number such as a year of construction may predict the label without being the time of the row.
     is_drifting = is_date and _correlate(by_time) > _STANDARD_ERRORS / len(rows) ** 0.5
