@@ -1,4 +1,4 @@
-"""Tune a pretrained language model on a person's own chats, and let an exported one answer."""
+"""Tune a pretrained language model on a user's own chats, and let an exported one answer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path, PureWindowsPath
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -55,8 +55,20 @@ _KEPT = "logits_to_keep"
 _NEW_TOKENS = 256
 """An answer ends here if the model does not end it. On a CPU, a small model writes this many in about half a minute."""
 
-Sums = tuple[int, float, int]
-"""Of the answers in one chat: the number of tokens, the sum of their losses, and how many are predicted."""
+
+class Sums(NamedTuple):
+    """Of the answers in one chat: the number of tokens, the sum of their losses, and how many are predicted."""
+
+    tokens: int
+    loss: float
+    predicted: int
+
+
+class _ScoreCache(NamedTuple):
+    """The digest of a model, and its sums by the digest of each chat."""
+
+    model: bytes
+    sums: dict[str, Sums]
 
 
 class ChatTask(DataTask):
@@ -74,13 +86,14 @@ class ChatTask(DataTask):
             micro_batch_size=self._tuning.micro_batch_size,
         )
         self._objective = OBJECTIVES["model"]
+
         self._checkpoint: Checkpoint | None = None
         self._skips_prompts = False
-        self._scored: tuple[bytes, dict[str, Sums]] = (b"", {})
+        self._cache = _ScoreCache(b"", {})
         self._persons: tuple[Indices, ...] = ()
 
     def get_persons(self) -> tuple[Indices, ...]:
-        """Return the number of each loaded chat's person, for training, validation and test. **Shapes**: (N,) each."""
+        """Return the number of each loaded chat's person: one array each for training, validation and test."""
         return self._persons
 
     def get_encoding(self) -> Mapping[str, Any]:
@@ -89,9 +102,10 @@ class ChatTask(DataTask):
         return self._find_known(self._source) or own
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return a new adapter for this seed, without loading the base again. **Shapes**: (D,)."""
+        """Return a new adapter of shape (D,) for this seed, without loading the base again."""
         if self._options.start_from:
             return super().initial_vector(seed)
+
         info = self.model_info()
         module: Any = self._factory.build(seed=0)
         with own_randomness(seed):
@@ -106,22 +120,26 @@ class ChatTask(DataTask):
         return ACCURACY
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
-        """Return the loss and the accuracy of the answers' tokens. **Shapes**: ``vector`` (D,).
+        """Return the loss and the accuracy of the answers' tokens, for a model of shape (D,).
 
-        The last model's results are kept for each chat. The results by site and their bootstrap ask for the same chats
-        dozens of times.
+        The last model's results are cached for each chat. The results by site and their bootstrap ask for the same
+        chats dozens of times.
         """
         digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
-        scored = self._scored
-        self._scored = scored = scored if scored[0] == digest else (digest, {})
-        known = scored[1]
+        cache = self._cache
+        if cache.model != digest:
+            cache = _ScoreCache(digest, {})
+            self._cache = cache
+
         keys = [examples[row : row + 1].digest() for row in range(len(examples))]
-        if not known.keys() >= set(keys):  # all again, because the last bits depend on which chats share a pass
+        sums = cache.sums
+        if any(key not in sums for key in keys):  # all again, because the last bits depend on which chats share a pass
             with self._explained(examples):
                 module = self._replica(vector, examples, seed=0).module.eval()
-                known = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
-            scored[1].update(known)
-        evaluation = _summarise([known[key] for key in keys])
+                sums = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
+            cache.sums.update(sums)
+
+        evaluation = _summarise([sums[key] for key in keys])
         return evaluation, evaluation.accuracy
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
@@ -149,17 +167,21 @@ class ChatTask(DataTask):
         data = load_own(path, build_data_options(self._options, source.directory))
         if data.encoding["format"] != CHATS:
             raise DataError(f"{path} holds no chats, but the model learns from them; give it .jsonl files.")
+
         pretrained = self._get_pretrained(source)
         splits = data.splits
         parts = (splits.train, splits.validation, splits.test)
         chats = [data.chats[index] for part in parts for index in np.asarray(part.features)]
         encoded = encode_chats(pretrained.chat_tokenizer, chats, _limit_length(self._tuning, pretrained.config))
+
         if not self._notes:  # a task may load its data several times
             for warning in (*describe_left_out(path), *encoded.warnings):
                 logger.warning("%s", warning)
         self._notes = (*data.notes, *self._describe_start())
-        owners = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
-        rows = [np.flatnonzero(owners == number) for number in range(len(parts))]
+
+        # Encoding may drop chats, so find the part, the person and the site of those that remain.
+        part_numbers = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
+        rows = [np.flatnonzero(part_numbers == number) for number in range(len(parts))]
         self._persons = tuple(np.concatenate(data.persons)[encoded.kept][each] for each in rows)
         names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
         groups = None if splits.groups is None else np.concatenate(names)[encoded.kept]
@@ -189,16 +211,19 @@ class ChatTask(DataTask):
         if self._checkpoint is None:
             options = _choose_precision(tuning.base)
             self._checkpoint = self._get_pretrained(self._source).open_checkpoint("CausalLM", options)
+
         module: Any
         module, drawn = self._checkpoint.load_model()
         if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
             raise UsageError(f"{self._options.model} is not a complete model that writes text; choose one for chats.")
         self._skips_prompts = _KEPT in inspect.signature(module.forward).parameters
+
         if tuning.method != ALL_WEIGHTS:
             lora = import_library("peft").LoraConfig(
                 task_type="CAUSAL_LM", r=tuning.rank, lora_alpha=2 * tuning.rank, target_modules="all-linear"
             )
             module = add_adapter(module, lora, drawn)
+
         if self._skips_prompts:
             module.register_forward_pre_hook(_keep_labelled_logits, with_kwargs=True)
         return add_encoding(module, self.get_encoding())
@@ -220,7 +245,9 @@ def _trim(batch: Batch, *, skips_prompts: bool) -> Batch:
 def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
     """Compute logits only for the last positions, which have labels. They take a fifth of a small model's time."""
     labels = inputs.get("labels")
-    return arguments, inputs if labels is None else {_KEPT: labels.shape[1], "use_cache": False, **inputs}
+    if labels is None:
+        return arguments, inputs
+    return arguments, {_KEPT: labels.shape[1], "use_cache": False, **inputs}
 
 
 def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
@@ -230,10 +257,13 @@ def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = 
         batch = _trim(load_batch(examples[rows], find_device(module), None), skips_prompts=skips_prompts)
         with torch.no_grad(), computing_distinct_tokens(module):
             logits = batch.feed(module, feeds_labels=True).logits[:, :-1]
+
         for row, outputs, targets in zip(rows.tolist(), logits, require_tensor(batch.labels)[:, 1:], strict=True):
-            scores, labels = outputs[targets != IGNORED].float(), targets[targets != IGNORED]
+            is_answer = targets != IGNORED
+            scores = outputs[is_answer].float()
+            labels = targets[is_answer]
             loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
-            found[row] = (len(labels), float(loss), int((scores.argmax(1) == labels).sum()))
+            found[row] = Sums(tokens=len(labels), loss=float(loss), predicted=int((scores.argmax(1) == labels).sum()))
     return [found[row] for row in range(len(examples))]
 
 
@@ -256,6 +286,7 @@ def _choose_precision(base: str) -> dict[str, Any]:
     """Return the options of ``from_pretrained`` for a base of this precision."""
     if base != "4bit":
         return {"dtype": getattr(torch, base)}
+
     require_extras("quantization")
     computing = torch.float32 if get_device().type == "cpu" else torch.bfloat16
     config = import_library("transformers").BitsAndBytesConfig(
@@ -265,16 +296,18 @@ def _choose_precision(base: str) -> dict[str, Any]:
 
 
 def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
-    """Return an exported adapter on its base, which must be the chain's (CHAIN-19). **Raises** UsageError."""
+    """Return an exported adapter on its base, which must be the chain's (CHAIN-19)."""
     try:
         tensors = decode_genesis((folder / "genesis").read_bytes(), str(folder)).model.tensors
     except (OSError, ProtocolError) as error:
         raise UsageError(f"Cannot read the genesis in {folder} ({error}); export the model again.") from error
+
     peft = import_library("peft")
     base = str(load_files(peft.PeftConfig, str(folder)).base_model_name_or_path)
     advice = f"in a copy of {folder}, set base_model_name_or_path in {ADAPTER_CONFIG} to the path of the chain's base."
     if PureWindowsPath(base).anchor and not Path(base).is_dir():
         raise UsageError(f"The base model {base} is not on this machine; {advice}")
+
     module = load_files(peft.AutoPeftModelForCausalLM, str(folder), **options)
     state = module.state_dict()
     for tensor in tensors:
@@ -285,13 +318,19 @@ def _load_adapter(folder: Path, options: Mapping[str, Any]) -> Any:
 
 
 class ExportedChatModel:
-    """The exported folder of a chat model, on the base that it names. **Raises** UsageError if it cannot be loaded."""
+    """The exported folder of a chat model, on the base that it names.
+
+    Raises:
+        UsageError: The folder or its base cannot be loaded.
+    """
 
     def __init__(self, folder: Path) -> None:
         if not folder.is_dir():
             raise UsageError(f"{folder.name} has no tokenizer; export a folder, with an --out without extension.")
+
         self._tuning = parse_tuning(read_exported_encoding(folder)["tune"])
         self._tokenizer = load_tokenizer(str(folder))
+
         options = _choose_precision(self._tuning.base)
         if (folder / ADAPTER_CONFIG).exists():
             self._module = _load_adapter(folder, options)
@@ -301,17 +340,19 @@ class ExportedChatModel:
 
     def answer(self, chat: Chat) -> str:
         """Return the answer to a chat's last question, always with the most likely next token."""
-        asked = torch.tensor([encode_question(self._tokenizer, chat)], device=self._module.device)
-        length = asked.shape[1]
-        room = min(_NEW_TOKENS, getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS) - length)
+        question = torch.tensor([encode_question(self._tokenizer, chat)], device=self._module.device)
+        length = question.shape[1]
+        positions = getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS)
+        room = min(_NEW_TOKENS, positions - length)
         if room <= 0:
             raise DataError(f"A question has {length} tokens, which leaves the model no room to answer; shorten it.")
-        known = self._module.generation_config.eos_token_id
-        ends = [each for each in (*np.ravel(known).tolist(), self._tokenizer.eos_token_id) if each is not None]
+
+        configured_ends = np.ravel(self._module.generation_config.eos_token_id).tolist()
+        ends = [token for token in (*configured_ends, self._tokenizer.eos_token_id) if token is not None]
         with quietly():
             tokens = self._module.generate(
-                input_ids=asked,
-                attention_mask=torch.ones_like(asked),
+                input_ids=question,
+                attention_mask=torch.ones_like(question),
                 max_new_tokens=room,
                 do_sample=False,  # these replace the base's own settings
                 num_beams=1,
@@ -320,6 +361,7 @@ class ExportedChatModel:
                 no_repeat_ngram_size=0,
                 eos_token_id=ends,
             )[0, length:].tolist()
+
         if tokens[-1] not in ends:
             logger.warning("An answer is cut after %d tokens, because the model did not end it.", room)
         return str(self._tokenizer.decode(tokens, skip_special_tokens=True)).strip()
@@ -329,13 +371,18 @@ class ExportedChatModel:
         encoded = encode_chats(self._tokenizer, chats, _limit_length(self._tuning, self._module.config))
         for warning in encoded.warnings:
             logger.warning("%s", warning)
+
         scored = _score_each(self._module, encoded.examples)
         by_site = defaultdict(list)
         for index, sums in zip(encoded.kept, scored, strict=True):
             by_site[sites[index]].append(sums)
-        parts = [("all", scored), *(sorted(by_site.items()) if len(set(sites)) > 1 else ())]
-        found = ((site, _summarise(part)) for site, part in parts)
-        return [
-            {"site": site, "examples": each.examples, "loss": each.loss, "accuracy": each.accuracy}
-            for site, each in found
-        ]
+
+        parts = [("all", scored)]
+        if len(set(sites)) > 1:
+            parts += sorted(by_site.items())
+
+        rows = []
+        for site, part in parts:
+            result = _summarise(part)
+            rows.append({"site": site, "examples": result.examples, "loss": result.loss, "accuracy": result.accuracy})
+        return rows

@@ -37,9 +37,12 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Results:
-    """The ``rows`` of :func:`~flobc.learning.data.site_results.measure_all`, and ``notes`` that explain them.
+    """What an exported model achieves on some data.
 
-    ``test_rows`` are the same for the test examples of the data that has trained the model, if there is any.
+    Attributes:
+        rows: The rows of :func:`~flobc.learning.data.site_results.measure_all` for all examples.
+        notes: Sentences that explain them.
+        test_rows: The same rows for the test examples of the data that has trained the model, if there is any.
     """
 
     rows: list[dict[str, Any]]
@@ -48,31 +51,43 @@ class Results:
 
 
 def evaluate_export(model: Path, data: Path, site_column: str = "", training: Training | None = None) -> Results:
-    """Return the results of an exported model on a table, a folder of tables, or a folder with images by class.
+    """Measure an exported model on all examples of some data. The loss has no class weights.
 
-    Each table of a folder is a site, and so is each value of ``site_column``. The loss has no class weights.
-    Data that is recognised from the ``training`` is logged as a warning.
+    Args:
+        model: The file or folder that ``flobc model export`` wrote.
+        data: A table, chats, a folder of such files, or a folder with images by class. Each file of a folder is a site.
+        site_column: The column whose values are the sites instead.
+        training: What is known of the model's training. Data that is recognised from it is logged as a warning.
 
-    **Raises** DataError if the model was not trained with ``--data``, or ``data`` is not what it was trained on.
+    Returns:
+        The metrics of all examples and of each site.
+
+    Raises:
+        DataError: The model was not trained with ``--data``, or on another kind of data.
     """
     if read_exported_encoding(model)["format"] == CHATS:
         return _evaluate_chats(model, data, site_column)
+
     exported = ExportedModel(model)
     if exported.encoding["format"] == FORMAT:
         scored, sites = _score_tables(exported, data, site_column)
     else:
         scored, sites = _score_pictures(exported, data, site_column)
+
     metrics, notes = choose_metrics(exported.encoding, scored.labels)
     loss = choose_objective(exported.encoding)
-    task = TorchTask(model.name, _Passing, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
+    task = TorchTask(model.name, _PassThrough, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
     vector = task.initial_vector(0)
+
     overlap = find_overlap(exported, training, data)
     for warning in overlap.list_warnings():
         logger.warning("%s", warning)
     if overlap.unknown:
         notes.append(f"FLoBC cannot tell whether examples of {', '.join(overlap.unknown)} trained this model")
+
     test_rows = []
-    if tested := {name: splits for name, splits in overlap.trained.items() if len(splits.test)}:
+    tested = {name: splits for name, splits in overlap.trained.items() if len(splits.test)}
+    if tested:
         test = concatenate([exported.score_examples(splits.test) for splits in tested.values()])
         groups = np.concatenate([_name_tested(name, splits) for name, splits in tested.items()])
         test_rows = measure_all(task, vector, test, None if sites is None else groups)
@@ -90,7 +105,7 @@ def _name_tested(name: str, splits: Splits) -> npt.NDArray[np.str_]:
     return np.full(len(splits.test), Path(name).stem) if splits.test_groups is None else splits.test_groups
 
 
-class _Passing(nn.PReLU):
+class _PassThrough(nn.PReLU):
     """Returns its input. A task with this model computes the usual metrics from outputs that are already known."""
 
     def __init__(self) -> None:
@@ -107,6 +122,7 @@ def _score_tables(
     for name in filter(None, (encoding.label.name, site_column)):
         if name not in table.columns:
             raise DataError(f"{table.name} has no column {name!r}; it has {', '.join(list(table.columns)[:20])}.")
+
     count = len(table)
     table, _ = drop_unlabelled(table, encoding.label, encoding.time)
     if len(table) < count:
@@ -114,10 +130,12 @@ def _score_tables(
         logger.warning("left out: %d rows without %s%s", count - len(table), encoding.label.name, timed)
     if encoding.time is not None:
         table = table.select(shuffle_for_survival(np.arange(len(table))).tolist())
+
     scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_outcomes(table))
     changes = describe_suspected_codes(table, encoding) + encoding.describe_changes(table)
     for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data") + changes:
         logger.warning("%s", warning)
+
     if site_column:
         return scored, np.array([cell or "(missing)" for cell in table.columns[site_column]])
     return scored, np.array(table.files) if has_sites else None
@@ -131,6 +149,7 @@ def _score_pictures(
         raise DataError(f"{data} has no folder of images for each class, or the model was not trained on image files.")
     for warning in list_image_warnings(data, listed):
         logger.warning("%s", warning)
+
     labels = number_classes(data.name, np.array([each.label for each in listed]), exported.encoding["classes"])
     scored = Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)
     return scored, np.array([each.site for each in listed]) if site_column else None

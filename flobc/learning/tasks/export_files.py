@@ -15,7 +15,11 @@ if TYPE_CHECKING:
 
 
 def read_exported_encoding(path: Path) -> dict[str, Any]:
-    """Return how an exported model's data is encoded. **Raises** DataError if ``path`` is not such an export."""
+    """Return how an exported model's data is encoded.
+
+    Raises:
+        DataError: ``path`` is not such an export.
+    """
     from safetensors import safe_open  # noqa: PLC0415 - only needed here
 
     try:
@@ -31,13 +35,18 @@ def read_exported_encoding(path: Path) -> dict[str, Any]:
         raise
     except Exception as error:  # the library has error classes of its own
         raise _build_unreadable(path, error) from error
+
     if encoding is None:
         raise DataError(f"{path} does not say how its data is encoded; only models trained with --data do.")
     return dict(encoding)
 
 
 def load_exported_tensors(path: Path, module: nn.Module) -> None:
-    """Give ``module`` the values of an export. **Raises** DataError if they do not fit."""
+    """Give ``module`` the values of an export.
+
+    Raises:
+        DataError: The export cannot be read, or has other layers.
+    """
     from safetensors.torch import load_file  # noqa: PLC0415 - loads torch
     from torch.nn import Module  # noqa: PLC0415
 
@@ -45,6 +54,7 @@ def load_exported_tensors(path: Path, module: nn.Module) -> None:
         tensors = load_file(path / "model.safetensors" if path.is_dir() else path)
     except Exception as error:  # as above
         raise _build_unreadable(path, error) from error
+
     try:
         # Torch's own method, because that of transformers' wrapper for timm renames the tensor with the encoding.
         Module.load_state_dict(module, tensors)

@@ -35,7 +35,8 @@ class ExportedModel:
 
     The folder of a pretrained model needs nothing else. Its file needs the base model's configuration and tokenizer.
 
-    **Raises** DataError if ``path`` is not such an export.
+    Raises:
+        DataError: ``path`` is not such an export.
     """
 
     def __init__(self, path: Path) -> None:
@@ -54,6 +55,7 @@ class ExportedModel:
             module: nn.Module = load_files(find_model_class(kind), str(self._path))
             module.register_forward_pre_hook(drop_padding, with_kwargs=True)
             return module.eval()
+
         module = build_module(self.encoding, self._pretrained)
         load_exported_tensors(self._path, module)
         return module.eval()
@@ -64,7 +66,7 @@ class ExportedModel:
         return None if self._pretrained is None else self._pretrained.encode_picture
 
     def score_examples(self, examples: Examples) -> Examples:
-        """Return examples from ``load_own`` with the outputs as their features. **Shapes**: (N, outputs)."""
+        """Return examples from ``load_own`` with the model's outputs, of shape (N, outputs), as their features."""
         if self.encoding.get("pictures"):
             outputs = self._score(np.asarray(examples[rows].features) for rows in _split(len(examples), _LARGE_INPUTS))
         else:
@@ -72,21 +74,27 @@ class ExportedModel:
         return Examples(outputs.numpy(), examples.labels)
 
     def score_rows(self, inputs: npt.NDArray[Any]) -> Tensor:
-        """Return the outputs for the result of ``TableEncoding.encode``. **Shapes**: (N, outputs)."""
+        """Return the outputs for the result of ``TableEncoding.encode``, of shape (N, outputs)."""
         if self._pretrained is None:
             return self._score(inputs[rows] for rows in _split(len(inputs), _ROWS))
+
         batches = [self._pretrained.encode_texts(inputs[rows]) for rows in _split(len(inputs), _LARGE_INPUTS)]
         for note in self._pretrained.describe_cuts(batches):
             logger.warning("%s", note)
         return self._score(batches)
 
     def score_pictures(self, files: Sequence[Path]) -> Tensor:
-        """Return the outputs for image files. **Shapes**: (N, classes). **Raises** DataError for a damaged file."""
+        """Return the outputs for image files, of shape (N, classes).
+
+        Raises:
+            DataError: A file is damaged.
+        """
         from flobc.learning.data.image_decoding import describe_changes, measure  # noqa: PLC0415 - tables do not need Pillow
         from flobc.learning.data.pretrained_images import open_images  # noqa: PLC0415
 
         for note in describe_changes([measure(file, str(file)) for file in files], self.encoding["shape"]):
             logger.warning("%s", note)
+
         listed = [ImageFile(file, str(file), "") for file in files]
         encode = self._encode_picture if self._pretrained is None else self._pretrained.encode_picture
         return self._score(np.asarray(open_images(listed[rows], encode)) for rows in _split(len(files), _LARGE_INPUTS))
@@ -100,14 +108,15 @@ class ExportedModel:
 
     def _score(self, batches: Iterable[Any]) -> Tensor:
         module = self.module
+        scores = []
         with torch.no_grad():
-            outputs = (
-                module(**{name: torch.from_numpy(array) for name, array in batch.items()})
-                if isinstance(batch, dict)
-                else module(torch.from_numpy(batch))
-                for batch in batches
-            )
-            return torch.cat([find_scores(each) for each in outputs])
+            for batch in batches:
+                if isinstance(batch, dict):
+                    outputs = module(**{name: torch.from_numpy(array) for name, array in batch.items()})
+                else:
+                    outputs = module(torch.from_numpy(batch))
+                scores.append(find_scores(outputs))
+            return torch.cat(scores)
 
 
 def _split(count: int, size: int) -> list[slice]:

@@ -10,7 +10,7 @@ Their names are ``fashion-mnist:small`` and so on.
 ``niid-bench``     the model and the training of NIID-Bench, with all 60,000 training images
 =================  ===========================================================================================
 
-**Source**: feature skew and NIID-Bench: Li, Diao, Chen and He 2022, arXiv 2102.02079.
+Feature skew and NIID-Bench are those of Li, Diao, Chen and He 2022, arXiv 2102.02079.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from flobc.learning.tasks.models import ChannelsLastConv2d, ChannelsLastFlatten,
 
 Pixels = npt.NDArray[np.float32]
 Shift = Callable[[Pixels], Pixels]
-"""Changes standardised images. **Shapes**: (N, 14, 14)."""
+"""Changes standardised images of shape (N, 14, 14)."""
 
 DATA_SET = "fashion-mnist"
 SITES = 10
@@ -46,16 +46,20 @@ _DEVIATION = 0.32
 
 
 def load_sites(shift: Shift, source: DataSource) -> Splits:
-    """Load halved images from ten sites of equal size. ``shift`` changes all images of ``SHIFTED_SITES``.
+    """Load images of shape (1, 14, 14) from ten sites of equal size. ``shift`` changes those of ``SHIFTED_SITES``.
 
     The first 20,000 training images are for trainers and the next 2,000 for validators. The test set is the official
-    one. **Shapes**: features (N, 1, 14, 14). **Raises** DataError if the data set is missing or too small.
+    one.
+
+    Raises:
+        DataError: The data set is missing or too small.
     """
     directory = require_image_set(DATA_SET, source.directory)
     images, labels = read_idx_bytes(directory, "train")
     end = _TRAIN + _VALIDATION
     if len(labels) < end:
         raise DataError(f"{directory} has {len(labels)} training images, but {end} are needed; fetch it again.")
+
     train, train_sites = _build_sites(images[:_TRAIN], labels[:_TRAIN], shift)
     validation, validation_sites = _build_sites(images[_TRAIN:end], labels[_TRAIN:end], shift)
     test, test_sites = _build_sites(*read_idx_bytes(directory, "t10k"), shift)
@@ -67,22 +71,27 @@ def load_sites(shift: Shift, source: DataSource) -> Splits:
 def _build_sites(
     images: npt.NDArray[np.uint8], labels: npt.NDArray[np.uint8], shift: Shift
 ) -> tuple[Examples, npt.NDArray[np.str_]]:
-    """Return halved and standardised images, and the site of each. **Shapes**: images (N, 28, 28), labels (N,)."""
+    """Return images of shape (N, 28, 28) halved and standardised, and the site of each."""
     rows = images[:, 0::2].astype(np.uint16) + images[:, 1::2]
     pixels = (rows[:, :, 0::2] + rows[:, :, 1::2]).astype(np.float32) / np.float32(4 * 255)
     pixels = (pixels - np.float32(_MEAN)) / np.float32(_DEVIATION)
+
     sites = np.arange(len(labels)) % SITES
     is_shifted = np.isin(sites, SHIFTED_SITES)
     pixels[is_shifted] = shift(pixels[is_shifted])
+
     names = np.array([f"site-{site}" for site in range(SITES)])
     return Examples(pixels[:, None], labels.astype(np.int64)), names[sites]
 
 
 def load_niid_bench(source: DataSource) -> Splits:
-    """Load all training images for the trainers, as NIID-Bench does, with pixels divided by 255.
+    """Load all training images for the trainers, as NIID-Bench does: of shape (1, 28, 28), and divided by 255.
 
     NIID-Bench has no validators. Ours get a fifth of the official test set, and the other four fifths measure the
-    accuracy. **Shapes**: features (N, 1, 28, 28). **Raises** DataError if the data set is missing.
+    accuracy.
+
+    Raises:
+        DataError: The data set is missing.
     """
     directory = require_image_set(DATA_SET, source.directory)
     held_out = read_idx_pair(directory, "t10k")
@@ -93,8 +102,8 @@ def load_niid_bench(source: DataSource) -> Splits:
 def build_lenet() -> nn.Module:
     """Return the CNN of NIID-Bench: 44,426 parameters, for (N, 1, 28, 28) images.
 
-    The original applies ReLU before pooling. The other order computes the same function with a quarter of the values.
-    **Source**: Li, Diao, Chen and He 2022, section 5; LeCun et al. 1998.
+    It is that of Li, Diao, Chen and He 2022, section 5, after LeCun et al. 1998. The original applies ReLU before
+    pooling. The other order computes the same function with a quarter of the values.
     """
     return nn.Sequential(
         ChannelsLastConv2d(1, 6, 5),  # (N, 6, 24, 24)

@@ -3,7 +3,7 @@
 The 1,797 digits of 8x8 pixels come with scikit-learn and need no download. MNIST and Fashion-MNIST are read from the
 data directory.
 
-**Source**: Alpaydin and Kaynak, UCI 1998; LeCun, Cortes and Burges 1998; Xiao, Rasul and Vollgraf 2017.
+The three are by Alpaydin and Kaynak (UCI 1998); LeCun, Cortes and Burges (1998); and Xiao, Rasul and Vollgraf (2017).
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def load_digits(source: DataSource) -> Splits:
     del source
     pixels, labels = _read_bundled_table()
     features = (pixels / 16.0).astype(np.float32).reshape(-1, 1, 8, 8)
-    return split_three_ways(Examples(features, labels.astype(np.int64)), 270, 270)
+    return split_three_ways(Examples(features, labels.astype(np.int64)), validation=270, test=270)
 
 
 def _read_bundled_table() -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float64]]:
@@ -59,6 +59,7 @@ def _read_bundled_table() -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float
     package_spec = importlib.util.find_spec("sklearn")
     if package_spec is None or not package_spec.submodule_search_locations:
         raise ModuleNotFoundError("No module named 'sklearn'", name="sklearn")
+
     path = Path(package_spec.submodule_search_locations[0]) / "datasets" / "data" / "digits.csv.gz"
     try:
         table = np.loadtxt(path, delimiter=",")
@@ -97,25 +98,25 @@ def list_models(name: str) -> tuple[str, ...]:
 
 
 def build_image_task(name: str, model: str) -> TorchTask:
-    """Return the task ``digits``, ``mnist`` or ``fashion-mnist`` with this model.
+    """Return the task ``digits``, ``mnist`` or ``fashion-mnist`` with this model, or with its default if it is empty.
 
-    If ``model`` is empty, the task uses its default model. **Raises** UsageError if the task has no such model.
+    Raises:
+        UsageError: The task has no such model.
     """
-    if variant := VARIANTS.get(f"{name}:{model}"):
+    variant = VARIANTS.get(f"{name}:{model}")
+    if variant is not None:
         return variant
-    is_small = name == "digits"
-    models = _SMALL if is_small else _LARGE
-    first = next(iter(models))
-    chosen = model or next(iter(models))
+
     known = list_models(name)
+    default = known[0]
+    chosen = model or default
     if chosen not in known:
         raise UsageError(f"The task {name} has no model {model!r}{suggest(model, known)} Use {', '.join(known)}.")
+    task_name = name if chosen == default else f"{name}:{chosen}"
+
     # Adam and batches of 32 for one epoch, like the published prototype.
     settings = TrainSettings(optimizer="adam", learning_rate=0.001, batch_size=32, epochs=1)
-    return TorchTask(
-        name=name if chosen == first else f"{name}:{chosen}",
-        build_model=models[chosen],
-        load_splits=load_digits if is_small else partial(load_images, name),
-        default_settings=replace(settings, learning_rate=0.005, batch_size=16, epochs=3) if is_small else settings,
-        input_shape=(1, 8, 8) if is_small else (1, 28, 28),
-    )
+    if name == "digits":
+        settings = replace(settings, learning_rate=0.005, batch_size=16, epochs=3)
+        return TorchTask(task_name, _SMALL[chosen], load_digits, settings, input_shape=(1, 8, 8))
+    return TorchTask(task_name, _LARGE[chosen], partial(load_images, name), settings, input_shape=(1, 28, 28))

@@ -38,6 +38,7 @@ def _lay_channels_last(features: Tensor) -> Tensor:
             return features.contiguous(memory_format=torch.channels_last)
         except RuntimeError:  # ``torch.func.vmap``, which computes gradients of single examples, has only one layout
             return features
+
     # With one channel both layouts have the same bytes, so it is enough to change the strides.
     _, _, height, width = features.shape
     return features.contiguous().as_strided(features.shape, (height * width, 1, width, 1))
@@ -52,8 +53,8 @@ class Centre(nn.Module):
     """Subtracts a constant from every example.
 
     Then gradients contain less of what all examples have in common. So private training shortens them less, and needs
-    less noise. **Source**: Sun et al. 2023, "The importance of feature preprocessing for differentially private linear
-    optimization".
+    less noise (Sun et al. 2023, "The importance of feature preprocessing for differentially private linear
+    optimization").
     """
 
     def __init__(self, centre: Tensor) -> None:
@@ -87,17 +88,16 @@ def build_mlp(features: int, hidden: tuple[int, ...], classes: int) -> nn.Module
     """Return a perceptron with ReLU between its layers, on flattened examples."""
     layers: list[nn.Module] = [nn.Flatten()]
     width = features
-    for wide in hidden:
-        layers += [nn.Linear(width, wide), nn.ReLU()]
-        width = wide
+    for units in hidden:
+        layers += [nn.Linear(width, units), nn.ReLU()]
+        width = units
     return nn.Sequential(*layers, nn.Linear(width, classes))
 
 
 def build_paper_cnn() -> nn.Module:
-    """Return the CNN of the published prototype: 608,338 parameters, for (N, 1, 28, 28) images.
+    """Return the CNN of the published prototype (arXiv 2112.11873): 608,338 parameters, for (N, 1, 28, 28) images.
 
-    As in the original, the convolution has no activation and the initial values follow Glorot. **Source**: FLoBC, arXiv
-    2112.11873; Glorot and Bengio 2010.
+    As in the original, the convolution has no activation, and the initial values follow Glorot and Bengio 2010.
     """
     model = nn.Sequential(
         ChannelsLastConv2d(1, 28, 3),  # (N, 28, 26, 26)
@@ -110,6 +110,7 @@ def build_paper_cnn() -> nn.Module:
         nn.Dropout(0.2),
         nn.Linear(16, 10),
     )
+
     for layer in model:
         if isinstance(layer, nn.Conv2d | nn.Linear):
             nn.init.xavier_uniform_(layer.weight)
@@ -134,18 +135,25 @@ def build_small_cnn(classes: int = 10) -> nn.Module:
 
 
 def build_image_cnn(classes: int, channels: int, height: int, width: int) -> nn.Module:
-    """Return a CNN for (N, channels, height, width) images of any size from 8x8.
+    """Return a CNN for images of any size from 8x8.
 
     Each convolution is followed by pooling, until the shorter side has fewer than 8 pixels.
+
+    Args:
+        classes: The number of outputs.
+        channels: The number of colour channels. Inputs have the shape (N, channels, height, width).
+        height: The images' height in pixels.
+        width: Their width in pixels.
     """
     layers: list[nn.Module] = []
-    wide = 16
+    filters = 16
     while min(height, width) >= 8:
-        layers += [nn.Conv2d(channels, wide, 3, padding=1), nn.GroupNorm(8, wide), nn.ReLU(), nn.MaxPool2d(2)]
-        channels = wide
-        wide = min(2 * wide, 64)
+        layers += [nn.Conv2d(channels, filters, 3, padding=1), nn.GroupNorm(8, filters), nn.ReLU(), nn.MaxPool2d(2)]
+        channels = filters
+        filters = min(2 * filters, 64)
         height = height // 2
         width = width // 2
+
     layers += [nn.Flatten(), nn.Linear(channels * height * width, 64), nn.ReLU(), nn.Linear(64, classes)]
     return nn.Sequential(*layers)
 
@@ -153,15 +161,16 @@ def build_image_cnn(classes: int, channels: int, height: int, width: int) -> nn.
 class ResidualBlock(nn.Module):
     """Two 3x3 convolutions whose result is added to their input.
 
-    **Source**: He et al. 2016, figure 2, with GroupNorm instead of BatchNorm.
+    This is figure 2 of He et al. 2016, with GroupNorm instead of BatchNorm.
     """
 
     def __init__(self, channels_in: int, channels: int, stride: int, norm: Callable[[int], nn.Module]) -> None:
         super().__init__()
-        self.convolution1 = nn.Conv2d(channels_in, channels, 3, stride, 1, bias=False)
+        self.convolution1 = nn.Conv2d(channels_in, channels, 3, stride=stride, padding=1, bias=False)
         self.norm1 = norm(channels)
-        self.convolution2 = nn.Conv2d(channels, channels, 3, 1, 1, bias=False)
+        self.convolution2 = nn.Conv2d(channels, channels, 3, padding=1, bias=False)
         self.norm2 = norm(channels)
+
         self.shortcut: nn.Module = nn.Identity()
         if stride != 1 or channels_in != channels:
             self.shortcut = nn.Sequential(nn.Conv2d(channels_in, channels, 1, stride, bias=False), norm(channels))
@@ -176,9 +185,9 @@ class ResidualBlock(nn.Module):
 def build_resnet18(classes: int = 10, channels_in: int = 3) -> nn.Module:
     """Return ResNet-18 for small images (3x3 stem, no first pooling) with GroupNorm: 11 million parameters.
 
-    **Source**: He et al. 2016, table 1; Wu and He 2018 for GroupNorm with 32 groups.
+    The layers follow table 1 of He et al. 2016, and the 32 groups follow Wu and He 2018.
     """
-    layers: list[nn.Module] = [nn.Conv2d(channels_in, 64, 3, 1, 1, bias=False), _group_norm(64), nn.ReLU()]
+    layers: list[nn.Module] = [nn.Conv2d(channels_in, 64, 3, padding=1, bias=False), _group_norm(64), nn.ReLU()]
     width = 64
     for channels, stride in ((64, 1), (128, 2), (256, 2), (512, 2)):
         layers.append(ResidualBlock(width, channels, stride, _group_norm))

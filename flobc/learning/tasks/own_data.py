@@ -1,4 +1,4 @@
-"""The task ``data:PATH?label=COLUMN``: learn from a person's own table, images or arrays, without any code.
+"""The task ``data:PATH?label=COLUMN``: learn from a user's own table, images or arrays, without any code.
 
 The options after ``?`` are separated by ``&``; :class:`~flobc.learning.data.task_uri.TaskUri` lists them. The path is
 searched in the data directory, and then in the working directory.
@@ -93,13 +93,18 @@ def _compute_absolute_error(scale: float, _estimator: Any, scores: Array, labels
 
 
 class DataTask(TorchTask):
-    """A task whose model, loss and encoding follow from the data that it loads."""
+    """A task whose model, loss and encoding follow from the data that it loads.
+
+    Args:
+        options: The path of the data, and what the user says about it. Nothing is read until it is needed.
+    """
 
     def __init__(self, options: TaskUri) -> None:
         settings = choose_settings(options.tune) if is_pretrained(options.model) else SETTINGS
         super().__init__(str(options), self._build_module, self._load_splits, settings)
+
         self._pretrained: PretrainedModel | None = None
-        self._kept: Mapping[str, Any] | None = None
+        self._kept: Mapping[str, Any] | None = None  # an encoding that is not derived from the data
         self._options = options
         self._data: LoadedData | None = None
         self._table: tuple[Path, DataOptions] | None = None
@@ -107,7 +112,7 @@ class DataTask(TorchTask):
 
     @property
     def notes(self) -> Sequence[str]:
-        """Sentences about the data that was loaded, for people."""
+        """Sentences about the data that was loaded."""
         return self._notes
 
     @property
@@ -120,6 +125,7 @@ class DataTask(TorchTask):
         options = self._options
         if is_pretrained(options.model):  # it converges in a few rounds, and momentum overshoots
             return Suggestions({"server_optimizer": "none"})
+
         # Settings are chosen before any data is read, so only the name can tell.
         is_table = bool(options.label or options.schema) or options.path.lower().endswith(TABLES)
         return Suggestions(without_privacy=suggest_training(is_table=is_table))
@@ -134,12 +140,16 @@ class DataTask(TorchTask):
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.
 
-        This comes from an existing model or the schema, if there is one. Otherwise **raises** DataError if the data
-        cannot be loaded.
+        This comes from an existing model or the schema, if there is one, and otherwise from the data.
+
+        Raises:
+            DataError: The data is needed, but cannot be loaded.
         """
         with self._lock:
-            if (known := self._find_known(self._source)) is not None:
+            known = self._find_known(self._source)
+            if known is not None:
                 return known
+
             if self._data is None and self._options.schema:
                 encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
             else:
@@ -147,6 +157,7 @@ class DataTask(TorchTask):
                     self.load(self._source)
                 assert self._data is not None
                 encoding = self._data.encoding
+
             whole = {**encoding, "model": self._choose_model(encoding)}
             if is_pretrained(self._options.model):
                 whole["tune"] = self._options.tune or TUNINGS[0]
@@ -157,36 +168,34 @@ class DataTask(TorchTask):
     def get_chain_metric(self) -> ChainMetric:
         """Return the first metric of :func:`choose_metrics`, for which the encoding suffices."""
         encoding = self.get_encoding()
-        return CONCORDANCE if has_time(encoding) else ACCURACY if list_classes(encoding) else R2
+        if has_time(encoding):
+            return CONCORDANCE
+        return ACCURACY if list_classes(encoding) else R2
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
         """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
         self._kept = encoding
 
     def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
-        """Return the encoding of the existing model, or None. **Raises** UsageError if options ask for another one."""
-        options = self._options
-        if self._kept is None and options.start_from:
-            path = resolve(options.start_from, source.directory)
+        """Return the encoding that was kept or that the model to start from has, or None."""
+        if self._kept is None and self._options.start_from:
+            path = resolve(self._options.start_from, source.directory)
             known = read_exported_encoding(path)
-            is_large = is_pretrained(known["model"])
-            if is_large and path.is_dir():
-                raise UsageError(f"{path} is a folder for transformers; start from an export as a .safetensors file.")
-            asked = (options.model, options.tune or TUNINGS[0]) if is_large else (options.model or known["model"], None)
-            if asked != (known["model"], known.get("tune")):
-                tune = f" and tune {known['tune']}" if is_large else ""
-                raise UsageError(f"{path.name} was trained with model {known['model']}{tune}; give the same.")
+            _require_same_model(self._options, known, path)
             self._kept = known
         return self._kept
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return an untrained model, or the exported one that the task starts from. **Shapes**: (D,)."""
+        """Return an untrained model of shape (D,), or the exported one that the task starts from."""
         if not self._options.start_from:
             return super().initial_vector(seed)
+
         info = self.model_info()
         module = self._factory.build_anew(seed=0)
         load_exported_tensors(resolve(self._options.start_from, self._source.directory), module)
-        if (name := find_other_frozen(module, info)) is not None:
+
+        name = find_other_frozen(module, info)
+        if name is not None:
             raise UsageError(f"{self._options.start_from} has another {name} than its pretrained model has now.")
         return read_vector(module, info)
 
@@ -202,15 +211,19 @@ class DataTask(TorchTask):
             return self._pretrained
 
     def require_gradients(self) -> None:
-        """Check also that no example affects how the others are encoded. **Raises** UsageError.
+        """Check that the task can train privately, and also that no example affects how the others are encoded.
 
         A pretrained model prepares each image or chat by itself.
+
+        Raises:
+            UsageError: The model predicts survival, or the encoding would be derived from the data.
         """
         if self._options.time or (self._options.schema and has_time(self.get_encoding())):
             raise UsageError(
                 "Survival cannot be trained with differential privacy, because Cox's loss compares patients with each "
                 "other; predict the event within a fixed time instead, or train without privacy."
             )
+
         if not is_pretrained(self._options.model) or "columns" in self.get_encoding():
             require_private_encoding(self._options)
         super().require_gradients()
@@ -229,10 +242,12 @@ class DataTask(TorchTask):
             is_known = self._options.schema or self._find_known(self._source)
             if pretrained is None or not is_known:
                 raise
+
         encoding = self.get_encoding()
         classes = list_classes(encoding)
         labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
         self._set_objective(encoding, labels)
+
         if has_text(encoding):
             return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
         return Examples({"pixel_values": np.random.default_rng(0).normal(size=(2, *encoding["shape"]))}, labels)
@@ -243,27 +258,27 @@ class DataTask(TorchTask):
         pretrained = self._find_pretrained(source)
         if pretrained is not None:
             data_options = replace(data_options, encode_picture=pretrained.encode_picture)
+
         path = resolve(options.path, source.directory)
         data = load_own(path, data_options)
         if data.encoding["format"] == CHATS:
             raise UsageError(f"{path.name} holds chats; add kind={CHAT_KIND} to the task's name, or use --data.")
-        self._choose_model(data.encoding)
+        self._choose_model(data.encoding)  # refuses a model that cannot read this data
+
         with self._lock:
             if pretrained is not None and has_text(data.encoding):
                 data = _tokenize(data, pretrained)
             if self._data is None:  # a task may load its data several times
                 for warning in (*describe_left_out(path), *data.warnings):
                     logger.warning("%s", warning)
+
             self._data = replace(data, training=None, rows=None)
             self._table = None if data.rows is None else (path, replace(data_options, encode_picture=None))
+
             labels = data.splits.train.labels
             self.metrics, notes = choose_metrics(data.encoding, labels)
-            self._notes = (
-                *data.notes,
-                *self._set_objective(data.encoding, labels),
-                *notes,
-                *self._describe_start(),
-            )
+            objective_notes = self._set_objective(data.encoding, labels)
+            self._notes = (*data.notes, *objective_notes, *notes, *self._describe_start())
         return data.splits
 
     def _describe_start(self) -> Iterator[str]:
@@ -276,13 +291,15 @@ class DataTask(TorchTask):
         return None if self._table is None else load_own(*self._table).rows
 
     def _set_objective(self, encoding: Mapping[str, Any], labels: Array) -> list[str]:
-        """Choose the loss for these training labels, and return notes about it. **Raises** UsageError."""
+        """Choose the loss for these training labels, and return notes about it."""
         if not self._options.class_weight:
             self._objective = choose_objective(encoding)
             return []
+
         classes = list_classes(encoding)
         weights = compute_class_weights(self._options.class_weight, classes, labels)
         self._objective = build_weighted_objective(weights)
+
         shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
         return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
 
@@ -299,12 +316,13 @@ class DataTask(TorchTask):
         return missed or super().list_advice(vector, test)
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
-        """Return the name of the model. **Raises** UsageError if it cannot read data with this encoding."""
+        """Return the name of the model, which must be able to read data with this encoding."""
         chosen = self._options.model
         if is_pretrained(chosen) and "columns" in encoding and not has_text(encoding):
             raise UsageError(f"The schema has no text for {chosen}; write one with flobc data describe --text COLUMN.")
         if is_pretrained(chosen):
             return chosen
+
         if has_text(encoding):
             raise UsageError(f"The schema has a text, which needs a pretrained model, such as --model {TEXT_MODEL}.")
         models = IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else TABLE_MODELS
@@ -313,10 +331,25 @@ class DataTask(TorchTask):
                 f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}, or a pretrained "
                 "model as OWNER/NAME."
             )
-        return chosen or ("linear" if has_time(encoding) else models[0])
+
+        default = "linear" if has_time(encoding) else models[0]
+        return chosen or default
 
     def _build_module(self) -> nn.Module:
         return build_module(self.get_encoding(), self._find_pretrained(self._source))
+
+
+def _require_same_model(options: TaskUri, exported: Mapping[str, Any], path: Path) -> None:
+    """Check that the options ask for the model and the tuning with which the export at ``path`` was trained."""
+    if is_pretrained(exported["model"]):
+        if path.is_dir():
+            raise UsageError(f"{path} is a folder for transformers; start from an export as a .safetensors file.")
+        if options.model != exported["model"] or (options.tune or TUNINGS[0]) != exported.get("tune"):
+            raise UsageError(
+                f"{path.name} was trained with model {exported['model']} and tune {exported['tune']}; give the same."
+            )
+    elif options.model not in ("", exported["model"]) or exported.get("tune") is not None:
+        raise UsageError(f"{path.name} was trained with model {exported['model']}; give the same.")
 
 
 def _choose_learning_rate(encoding: Mapping[str, Any]) -> float | None:
@@ -338,13 +371,16 @@ def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
 
 def choose_objective(encoding: Mapping[str, Any]) -> Objective:
     """Return the loss for the encoding's outcome, without class weights."""
-    return COX if has_time(encoding) else OBJECTIVES["cross_entropy" if list_classes(encoding) else "mse"]
+    if has_time(encoding):
+        return COX
+    return OBJECTIVES["cross_entropy" if list_classes(encoding) else "mse"]
 
 
 def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics, list[str]]:
     """Return the metrics that fit these labels, and notes about them."""
     if has_time(encoding):
         return {CONCORDANCE.name: CONCORDANCE.name}, [f"{CONCORDANCE.name} is Harrell's C; guessing gives 0.5"]
+
     classes = list_classes(encoding)
     if not classes:
         scale = encoding["target"][1] if "target" in encoding else encoding["label"].get("scale", 1.0)
@@ -352,6 +388,7 @@ def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics,
         return {"r2": "r2", "mae": partial(_compute_absolute_error, scale)}, [note]
     if not len(labels) or labels.ndim != 1:
         return (), []
+
     share, frequent = find_most_frequent(labels)
     metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
     notes = []
@@ -388,6 +425,7 @@ def _build_untrained(encoding: Mapping[str, Any]) -> nn.Module:
     shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
     outputs = len(list_classes(encoding)) or 1
     size = int(np.prod(shape))
+
     if encoding["model"] == "cnn":
         return build_image_cnn(outputs, *shape)
     if encoding["model"] == "resnet18":

@@ -14,7 +14,7 @@ from flobc.learning.data.chats import CHATS, read_chats
 from flobc.learning.data.image_folder import ImageFile, is_picture, list_image_warnings
 from flobc.learning.data.loader import describe_left_out, list_chat_files, read_tables
 from flobc.learning.data.schema_checks import compare_with_schema, describe_suspected_codes
-from flobc.learning.data.table_encoding import FORMAT, read_encoding
+from flobc.learning.data.table_encoding import FORMAT, TableEncoding, read_encoding
 from flobc.learning.tasks.chat_tuning import ExportedChatModel
 from flobc.learning.tasks.export_files import read_exported_encoding
 from flobc.learning.tasks.exported_model import ExportedModel
@@ -24,9 +24,13 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Predictions:
-    """The inputs as text columns, and for each row the predicted label.
+    """What a model predicts for some inputs.
 
-    ``probabilities`` has each class's probability in each row, by the name of the class. It is None for numbers.
+    Attributes:
+        columns: The inputs as text, by column.
+        label: The name of what is predicted.
+        values: The prediction for each row, as text.
+        probabilities: Each class's probability in each row, by the name of the class. It is None without classes.
     """
 
     columns: Mapping[str, Sequence[str]]
@@ -36,50 +40,80 @@ class Predictions:
 
 
 def predict(model: Path, data: Path) -> Predictions:
-    """Predict the rows of tables, the answers of chats, or images: one file, or all in a folder.
+    """Predict the rows of tables, the answers of chats, or the classes of images.
 
-    ``model`` is a file or folder that ``flobc model export`` wrote. Columns that seem to have other codes or units than
-    in training are logged as warnings.
+    Columns that seem to have other codes or units than in training are logged as warnings.
 
-    **Raises** DataError if the model does not say how its data is encoded, or ``data`` is not what it was trained on.
+    Args:
+        model: The file or folder that ``flobc model export`` wrote.
+        data: One file, or a folder with several.
+
+    Returns:
+        One prediction for each row, chat or image.
+
+    Raises:
+        DataError: The model does not say how its data is encoded, or was trained on another kind of data.
     """
     if read_exported_encoding(model)["format"] == CHATS:
-        chats = [line.chat for line in read_chats(list_chat_files(data) or [data], needs_answer=False)]
-        questions = [str(chat.question[-1].get("content")) for chat in chats]
-        return Predictions({"question": questions}, "answer", list(map(ExportedChatModel(model).answer, chats)), None)
+        return _answer_chats(model, data)
+
     exported = ExportedModel(model)
-    if exported.encoding["format"] != FORMAT:
-        files = sorted(filter(is_picture, data.rglob("*"))) if data.is_dir() else [data]
-        if not exported.encoding.get("pictures") or not files:
-            raise DataError(
-                f"{data} holds no image, or the model was not trained on image files. Check both paths. If the model "
-                "was trained on arrays, use it from Python."
-            )
-        for warning in list_image_warnings(data, [ImageFile(file, str(file), "") for file in files]):
-            logger.warning("%s", warning)
-        names = [str(file.relative_to(data) if data.is_dir() else file.name) for file in files]
-        return _answer({"file": names}, "class", exported.encoding["classes"], exported.score_pictures(files))
-    encoding = read_encoding(exported.encoding, str(model))
+    if exported.encoding["format"] == FORMAT:
+        return _predict_tables(exported, read_encoding(exported.encoding, str(model)), data)
+    return _predict_pictures(exported, data)
+
+
+def _answer_chats(model: Path, data: Path) -> Predictions:
+    chats = [line.chat for line in read_chats(list_chat_files(data) or [data], needs_answer=False)]
+    questions = [str(chat.question[-1].get("content")) for chat in chats]
+
+    exported = ExportedChatModel(model)
+    return Predictions({"question": questions}, "answer", [exported.answer(chat) for chat in chats], probabilities=None)
+
+
+def _predict_pictures(exported: ExportedModel, data: Path) -> Predictions:
+    files = sorted(filter(is_picture, data.rglob("*"))) if data.is_dir() else [data]
+    if not exported.encoding.get("pictures") or not files:
+        raise DataError(
+            f"{data} holds no image, or the model was not trained on image files. Check both paths. If the model "
+            "was trained on arrays, use it from Python."
+        )
+    for warning in list_image_warnings(data, [ImageFile(file, str(file), label="") for file in files]):
+        logger.warning("%s", warning)
+
+    names = [str(file.relative_to(data) if data.is_dir() else file.name) for file in files]
+    return _build_classes({"file": names}, "class", exported.encoding["classes"], exported.score_pictures(files))
+
+
+def _predict_tables(exported: ExportedModel, encoding: TableEncoding, data: Path) -> Predictions:
     table = read_tables(data)
     outputs = exported.score_rows(encoding.encode(table))
-    label = encoding.label
+
     # The label is not an input, so its cells may be anything.
+    label = encoding.label
     features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
     changes = describe_suspected_codes(features, encoding) + encoding.describe_changes(table)
     for warning in describe_left_out(data) + compare_with_schema(features, encoding, "the training data") + changes:
         logger.warning("%s", warning)
+
     columns = table.columns
     if len(set(table.files)) > 1:
-        columns = {"source file" if "file" in columns else "file": table.files, **columns}
+        file_column = "source file" if "file" in columns else "file"
+        columns = {file_column: table.files, **columns}
+
     if encoding.time is not None:
-        return _answer(columns, "relative hazard", (), outputs.double().exp())
-    return _answer(columns, label.name, label.classes, outputs if label.classes else outputs * label.scale + label.mean)
+        return _build_numbers(columns, "relative hazard", outputs.double().exp())
+    if label.classes:
+        return _build_classes(columns, label.name, label.classes, outputs)
+    return _build_numbers(columns, label.name, outputs * label.scale + label.mean)
 
 
-def _answer(
+def _build_numbers(columns: Mapping[str, Sequence[str]], label: str, outputs: torch.Tensor) -> Predictions:
+    return Predictions(columns, label, [f"{value:.6g}" for value in outputs[:, 0].tolist()], probabilities=None)
+
+
+def _build_classes(
     columns: Mapping[str, Sequence[str]], label: str, classes: Sequence[str], outputs: torch.Tensor
 ) -> Predictions:
-    if not classes:
-        return Predictions(columns, label, [f"{value:.6g}" for value in outputs[:, 0].tolist()], None)
     probabilities = dict(zip(classes, outputs.double().softmax(1).T.tolist(), strict=True))
     return Predictions(columns, label, [classes[index] for index in outputs.argmax(1).tolist()], probabilities)

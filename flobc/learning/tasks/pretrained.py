@@ -1,4 +1,4 @@
-"""A pretrained Hugging Face model for a person's own texts or images: its inputs, its new head, and its adapter."""
+"""A pretrained Hugging Face model for a user's own texts or images: its inputs, its new head, and its adapter."""
 
 from __future__ import annotations
 
@@ -52,10 +52,14 @@ def choose_settings(tune: str) -> TrainSettings:
 
 
 class PretrainedModel:
-    """The model that ``--model`` names: ``OWNER/NAME`` or ``OWNER/NAME@REVISION`` on the hub, or a folder.
+    """The model that ``--model`` names.
 
-    A folder is searched in ``directory``, and then in the working directory. ``image_size`` is in pixels; 0 means the
-    model's own size. All methods **raise** UsageError if the model cannot be loaded, or is not made for this input.
+    All methods raise UsageError if the model cannot be loaded, or is not made for this input.
+
+    Args:
+        text: ``OWNER/NAME`` or ``OWNER/NAME@REVISION`` on the hub, or a folder.
+        directory: Where a folder is searched first. Then it is searched in the working directory.
+        image_size: The size of images in pixels; 0 means the model's own size.
     """
 
     def __init__(self, text: str, directory: Path | None = None, image_size: int = 0) -> None:
@@ -102,17 +106,19 @@ class PretrainedModel:
         """Options that put the size into the configuration, from which an export's image processor reads it too."""
         if not self._image_size:
             return {}
+
         own = getattr(self.config, "pretrained_cfg", None)
         if own is None or own.get("fixed_input_size"):
             raise UsageError(
                 f"{self._name} sets the size of its images itself; leave out --image-size, or choose a convolutional "
                 "timm model."
             )
+
         shape = [own["input_size"][0], self._image_size, self._image_size]
         return {"pretrained_cfg": {**own, "input_size": shape, "test_input_size": shape}}
 
     def encode_texts(self, texts: npt.NDArray[Any]) -> dict[str, npt.NDArray[np.int32]]:
-        """Return ``input_ids`` and ``attention_mask``. **Shapes**: ``texts`` (N,), results (N, most tokens)."""
+        """Return ``input_ids`` and ``attention_mask`` for N texts, each of shape (N, most tokens)."""
         shape = (len(texts), self.tokenizer.model_max_length)
         inputs = {name: np.empty(shape, np.int32) for name in ("input_ids", "attention_mask")}
         for start in range(0, len(texts), _TEXTS_AT_ONCE):
@@ -129,33 +135,48 @@ class PretrainedModel:
         return [f"texts are cut after {limit} tokens; {full} reach that length"] if full else []
 
     def encode_picture(self, picture: Any) -> npt.NDArray[np.float32]:
-        """Return an RGB Pillow image as the model expects it. **Shapes**: (3, height, width)."""
+        """Return an RGB Pillow image as the model expects it, of shape (3, height, width)."""
         pixels: npt.NDArray[np.float32] = self._image_processor(picture, return_tensors="pt")["pixel_values"][0].numpy()
         return pixels
 
     def build_module(self, kind: str, outputs: Sequence[str], tune: str) -> nn.Module:
-        """Return the model with a head for the classes ``outputs``. A single output is a number with this name."""
+        """Return the model with a new head, and with an adapter unless all weights are tuned.
+
+        Args:
+            kind: ``TEXTS`` or ``IMAGES``.
+            outputs: The names of the classes. A single output is a number with this name.
+            tune: The value of ``--tune``.
+        """
         if self._checkpoint is None:
-            options = {
-                "id2label": dict(enumerate(outputs)),
-                "label2id": {name: index for index, name in enumerate(outputs)},
-                "problem_type": "single_label_classification" if len(outputs) > 1 else "regression",
-                "ignore_mismatched_sizes": True,
-                "dtype": torch.float32,
-                **({"pad_token_id": self.tokenizer.pad_token_id} if kind == TEXTS else self._size_options),
-            }
-            self._checkpoint = self.open_checkpoint(kind, options)
+            self._checkpoint = self.open_checkpoint(kind, self._build_head_options(kind, outputs))
         module, drawn = self._checkpoint.load_model()
-        if (tuning := parse_tuning(tune)).method != ALL_WEIGHTS:
+
+        tuning = parse_tuning(tune)
+        if tuning.method != ALL_WEIGHTS:
             # A head with the right number of classes is loaded, but it must learn the new classes too.
             new = [*drawn, *_list_head(module)]
             module = add_adapter(module, _build_lora(module, kind, new, tuning.rank), new)
+
         if kind == TEXTS:
             module.register_forward_pre_hook(drop_padding, with_kwargs=True)
         for weight in module.parameters():
             if weight.dim() == 4 and not weight.requires_grad:  # in the layout of the batches (arrange_batches)
                 weight.data = weight.data.contiguous(memory_format=torch.channels_last)
         return freeze_statistics(module)
+
+    def _build_head_options(self, kind: str, outputs: Sequence[str]) -> dict[str, Any]:
+        """Return the options of ``from_pretrained`` for a model with these outputs."""
+        options = {
+            "id2label": dict(enumerate(outputs)),
+            "label2id": {name: index for index, name in enumerate(outputs)},
+            "problem_type": "single_label_classification" if len(outputs) > 1 else "regression",
+            "ignore_mismatched_sizes": True,
+            "dtype": torch.float32,
+        }
+
+        if kind == TEXTS:
+            return options | {"pad_token_id": self.tokenizer.pad_token_id}
+        return options | self._size_options
 
 
 def _list_head(model: Any) -> list[str]:
@@ -169,13 +190,14 @@ def _list_head(model: Any) -> list[str]:
 
 def _build_lora(model: nn.Module, kind: str, new: Sequence[str], rank: int) -> Any:
     """Return LoRA for every linear layer and ordinary convolution that is not trained in full."""
-    linear = (nn.Linear, nn.Conv2d, import_library("transformers.pytorch_utils").Conv1D)
+    adaptable = (nn.Linear, nn.Conv2d, import_library("transformers.pytorch_utils").Conv1D)
     own = tuple(f"{name}." for name in list_own_layers(model, new))
     targets = [
         name
         for name, layer in model.named_modules()
-        if type(layer) in linear and getattr(layer, "groups", 1) == 1 and not f"{name}.".startswith(own)
+        if type(layer) in adaptable and getattr(layer, "groups", 1) == 1 and not f"{name}.".startswith(own)
     ]
+
     task_type = "SEQ_CLS" if kind == TEXTS else None
     return import_library("peft").LoraConfig(task_type=task_type, r=rank, lora_alpha=2 * rank, target_modules=targets)
 
@@ -186,6 +208,7 @@ def arrange_batches(batches: Iterable[Batch], kind: str, per_pass: int) -> Itera
         # More than a pass would put the repetitions of a text into one batch.
         yield from group_by_length(batches, max(1, min(_GROUPED_BATCHES, per_pass)))
         return
+
     for batch in batches:
         inputs: Any = batch.inputs
         # With the channels last in memory, convolutions need not reorder their inputs and outputs.
@@ -199,6 +222,7 @@ def drop_padding(
     mask = inputs.get("attention_mask")
     if mask is None or not mask.any():
         return arguments, inputs
+
     length = int(mask.any(0).nonzero().max()) + 1
     return arguments, {
         name: value[:, :length] if isinstance(value, Tensor) and value.shape == mask.shape else value

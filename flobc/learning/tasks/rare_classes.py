@@ -27,18 +27,25 @@ _SHOWN = 3
 
 
 def compute_class_weights(text: str, classes: Sequence[str], labels: Array) -> tuple[float, ...]:
-    """Return the weight of each class, for ``balanced`` or a text such as ``fraud=20,normal=0.5``.
+    """Return the weight of each class in the loss.
 
-    ``balanced`` gives all classes in ``labels`` the same total weight, like scikit-learn. Other classes get 1.
+    Args:
+        text: Weights such as ``fraud=20,normal=0.5``, or ``balanced``, which gives all classes in ``labels`` the same
+            total weight, like scikit-learn. All other classes get 1.
+        classes: The names of the classes, in the order of their numbers.
+        labels: The class numbers of the training data, of shape (N,).
 
-    **Shapes**: ``labels`` (N,), the class numbers of the training data. **Raises** UsageError.
+    Raises:
+        UsageError: The data has no classes, or the text has an unknown class or an invalid weight.
     """
     if not classes or labels.ndim != 1:
         raise UsageError("--class-weight needs data with one class per example; leave it out.")
+
     if text == BALANCED:
         counts = np.bincount(labels, minlength=len(classes)).tolist()
         present = sum(map(bool, counts))
         return tuple(len(labels) / (present * count) if count else 1.0 for count in counts)
+
     weights = dict.fromkeys(classes, 1.0)
     for item in text.split(","):
         name, equals, number = map(str.strip, item.rpartition("="))
@@ -46,6 +53,7 @@ def compute_class_weights(text: str, classes: Sequence[str], labels: Array) -> t
             weight = float(number)
         except ValueError:
             weight = math.nan
+
         if not equals or not 0 < weight < math.inf:
             raise UsageError(
                 f"--class-weight takes {BALANCED}, or classes with weights above 0 such as '{classes[-1]}=10', not "
@@ -86,9 +94,11 @@ def _score_ranking(name: str, positive: int, estimator: Any, scores: Array, labe
     del estimator
     if len(np.unique(labels)) < 2:
         return math.nan
+
     # The margin ranks like the probability, but confident answers are not all rounded to 1.
     margins = scores[:, positive] - scores[:, 1 - positive]
-    return float((roc_auc_score if name == "roc_auc" else average_precision_score)(labels == positive, margins))
+    score = roc_auc_score if name == "roc_auc" else average_precision_score
+    return float(score(labels == positive, margins))
 
 
 def describe_missed_classes(
@@ -96,13 +106,20 @@ def describe_missed_classes(
 ) -> list[str]:
     """Return a warning with advice if a model always answers the same, or misses most examples of a rare class.
 
-    ``found`` counts the correct answers by class. **Shapes**: the test set's ``labels`` (N,).
+    Args:
+        found: The number of correct answers for each class.
+        labels: The class numbers of the test set, of shape (N,).
+        classes: The names of the classes, in the order of their numbers.
+        is_weighted: Whether the training already had class weights.
+        is_private: Whether it had differential privacy, which needs other advice.
     """
     counts = {label: count for label, count in enumerate(np.bincount(labels).tolist()) if count}
     rare = [label for label, count in counts.items() if count <= _RARE * max(counts.values())]
     answered = [label for label in counts if found[label]]
     missed = [label for label in rare if counts[label] >= _FEWEST_TESTED and 2 * found[label] < counts[label]]
-    if len(counts) > 1 and len(answered) == 1 and found[answered[0]] == counts[answered[0]]:
+
+    is_constant = len(counts) > 1 and len(answered) == 1 and found[answered[0]] == counts[answered[0]]
+    if is_constant:
         name = classes[answered[0]]
         problem = f"always answers {name!r} on the test set" if len(classes) == 2 else f"finds no class but {name!r}"
     elif missed:
@@ -110,12 +127,19 @@ def describe_missed_classes(
         problem = f"finds only {', '.join(shown[:_SHOWN])}{', ...' if len(shown) > _SHOWN else ''}"
     else:
         return []
-    advice = "other weights" if is_weighted else f"--class-weight {BALANCED}" if rare else "another --learning-rate"
-    if is_private:
+
+    if is_weighted:
+        advice = "other weights"
+    elif is_private:
         # Balanced weights are refused, and clipping undoes weights above 1.
         frequent = max(counts, key=counts.__getitem__)
-        weight = f"--class-weight {shlex.quote(f'{classes[frequent]}={min(counts.values()) / counts[frequent]:.2g}')}"
-        advice = f"{advice if is_weighted else weight}, a larger --dp-epsilon"
+        weight = f"{classes[frequent]}={min(counts.values()) / counts[frequent]:.2g}"
+        advice = f"--class-weight {shlex.quote(weight)}"
+    else:
+        advice = f"--class-weight {BALANCED}" if rare else "another --learning-rate"
+    if is_private:
+        advice += ", a larger --dp-epsilon"
+
     return [
         f"The model {problem}. Try {advice} or more --rounds, or choose your own threshold for the probabilities "
         "that flobc model predict gives."

@@ -84,12 +84,16 @@ def get_task(text: str) -> Task:
 
     Args:
         text: ``digits``, ``mnist:mlp`` and ``synthetic:examples=500,classes=3`` are shipped tasks with options.
-            ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
+            ``data:patients.csv?label=outcome`` learns from a user's own data. ``flower:PATH`` is the Flower app in a
             folder. ``package.module:object`` is imported; the module may be in the working directory.
             ``folder/mine.py`` is the file's only task, and ``folder/mine.py:object`` any.
             ``script:train.py --epochs 3`` is a script that calls ``federate``, with its arguments.
 
-    **Raises** UsageError if there is no such task. The message suggests the most similar name.
+    Returns:
+        The task, which has not loaded its data yet.
+
+    Raises:
+        UsageError: There is no such task. The message suggests the most similar name.
 
     Examples:
         >>> from flobc import get_task
@@ -107,11 +111,12 @@ def get_task(text: str) -> Task:
         return _build_script(rest)
     if name == PREFIX and ":" in text:
         return _build_own(rest)
+
     if name.endswith(".py"):
         return _import_file(Path(name), rest)
-    # A mistyped shipped name with options looks like a module.
-    if ":" in text and (suggest(name, shipped_names()) == "." or name in sys.modules or find_code(name, Path.cwd())):
+    if ":" in text and _names_module(name):
         return _import_task(name, rest, Path.cwd())
+
     if text and Path(text).exists():
         raise UsageError(f"{text!r} is not a task but a path; to train on your own data, use --data {text}.")
     raise UsageError(
@@ -121,6 +126,12 @@ def get_task(text: str) -> Task:
     )
 
 
+def _names_module(name: str) -> bool:
+    """Return whether the text before a colon means a module. A mistyped shipped name with options looks like one."""
+    resembles_shipped = suggest(name, shipped_names()) != "."
+    return not resembles_shipped or name in sys.modules or find_code(name, Path.cwd()) is not None
+
+
 def _import_file(path: Path, attribute: str) -> Task:
     """Return a task of a Python file. Its folder is searched for imports, as if Python ran the file."""
     if not path.is_file():
@@ -128,13 +139,16 @@ def _import_file(path: Path, attribute: str) -> Task:
     source = read_source(path)
     if re.search(rb"\bfederate\(", source) and b"def federate(" not in source:  # importing would run its training
         raise UsageError(f"{path} is a training script; name it as {SCRIPT}:{path}.")
+
     folder = path.absolute().parent
     if attribute:
         return _import_task(path.stem, attribute, folder)
+
     namespace = vars(import_module(path.stem, folder))
     names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
     if len({id(namespace[name]) for name in names}) == 1:
         return _check_task(namespace[names[0]], f"{path}:{names[0]}")
+
     which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see `flobc docs own-model`"
     raise UsageError(f"The file {path} defines {which}.")
 
@@ -144,9 +158,10 @@ def _import_task(module: str, attribute: str, folder: Path) -> Task:
 
 
 def _check_task(candidate: object, path: str) -> Task:
-    """Return ``candidate`` if it is a task. **Raises** UsageError that lists what is missing."""
+    """Return ``candidate`` if it is a task, or raise UsageError that lists what it lacks."""
     if inspect.isclass(candidate):
         raise UsageError(f"{path} is a class; give an object made from it, such as task = {candidate.__name__}(...).")
+
     missing = [name for name in _METHODS if not callable(getattr(candidate, name, None))]
     if not isinstance(getattr(candidate, "name", None), str):
         missing.append("name")
@@ -154,6 +169,7 @@ def _check_task(candidate: object, path: str) -> Task:
         missing.append("default_settings")
     if missing or not isinstance(candidate, Task):
         raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see `flobc docs own-model`.")
+
     validate_capabilities(candidate)
     return candidate
 
@@ -161,9 +177,13 @@ def _check_task(candidate: object, path: str) -> Task:
 def get_agreed_task(name: str, digest: bytes, *, is_own: bool = False) -> Task:
     """Return the task that a genesis names. Code with another digest is never imported (CHAIN-30).
 
-    Only the task of a run on this machine (``is_own``) may name files outside its data (CHAIN-36).
+    Args:
+        name: The task's name in the genesis.
+        digest: The digest of its code in the genesis; empty for a shipped task.
+        is_own: Whether it is the task of a run on this machine. Only that may name files outside its data (CHAIN-36).
 
-    **Raises** UsageError if the code differs, if the name has such a path, or like ``get_task``.
+    Raises:
+        UsageError: The code differs, the name has such a path, or there is no such task.
     """
     if not is_own:
         validate_paths(name)

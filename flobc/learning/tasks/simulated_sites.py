@@ -3,13 +3,14 @@
 ``digits:sites=4`` is a table with 64 columns, and ``fashion-mnist:sites=4`` has images of 14x14 pixels. Models and
 training are those of a no-code study, so these tasks measure its defaults.
 
-**Example**: ``flobc run digits:sites=4,differ=classes --compare-alone``
+For example, run ``flobc run digits:sites=4,differ=classes --compare-alone``.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -54,9 +55,9 @@ _EARLIER_STEPS = 300
 
 @dataclass(frozen=True)
 class SiteOptions:
-    """How the sites differ. **Raises** UsageError for a value out of range.
+    """How the sites differ. A value out of range raises UsageError.
 
-    Args:
+    Attributes:
         sites: Their number.
         size_skew: Site k, counted from 1, has a size of about 1 / k ** size_skew. With ``differ=labels``, sizes also
             depend much on the drawn mixes. With ``differ=classes``, the last site always has a fifth of the examples.
@@ -87,6 +88,7 @@ class SiteOptions:
             raise UsageError(f"Sites cannot differ in {self.differ!r}; use {', '.join(DIFFERENCES)}.")
         if self.trained and self.differ == "outcome":
             raise UsageError("The trained first model predicts classes, not an outcome; leave trained out.")
+
         if self.mistake not in MISTAKES:
             raise UsageError(f"There is no mistake {self.mistake!r}; use {', '.join(MISTAKES)}.")
         if not -1 <= self.mistaken_site < self.sites:
@@ -96,18 +98,29 @@ class SiteOptions:
 
 
 class SimulatedSites(TorchTask):
-    """The task ``name``, on ``digits`` or ``fashion-mnist``. **Raises** UsageError for another data set."""
+    """A task whose examples belong to a few unequal sites.
+
+    Args:
+        name: The task's name, with its options.
+        data_set: ``digits`` or ``fashion-mnist``.
+        options: How the sites differ.
+
+    Raises:
+        UsageError: The data set is another one.
+    """
 
     def __init__(self, name: str, data_set: str, options: SiteOptions) -> None:
         if data_set not in _OUTCOME:
             raise UsageError(f"The task {data_set} has no options; for sites, use {' or '.join(_OUTCOME)}.")
+
         outputs = 2 if options.differ == "outcome" else _CLASSES
-        build_model = (
-            partial(build_mlp, 64, HIDDEN, outputs)
-            if data_set == "digits"
-            else partial(build_image_cnn, outputs, 1, 14, 14)
-        )
-        settings = SETTINGS if data_set == "digits" else replace(SETTINGS, learning_rate=IMAGE_LEARNING_RATE)
+        if data_set == "digits":
+            build_model = partial(build_mlp, 64, HIDDEN, outputs)
+            settings = SETTINGS
+        else:
+            build_model = partial(build_image_cnn, outputs, channels=1, height=14, width=14)
+            settings = replace(SETTINGS, learning_rate=IMAGE_LEARNING_RATE)
+
         super().__init__(name, build_model, partial(_load_sites, data_set, options), settings)
         self._data_set = data_set
         self._options = options
@@ -130,58 +143,87 @@ class SimulatedSites(TorchTask):
         )
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return the first model, which is trained if the options say so. **Shapes**: (D,)."""
+        """Return the first model, of shape (D,), which is trained if the options say so."""
         vector = super().initial_vector(seed)
         if not self._options.trained:
             return vector
+
         train = _load_pooled(self._data_set, self._source).train
         known = np.flatnonzero(train.labels[: len(train) // _EARLIER_SHARE] < _COMMON_CLASSES)
         return self.train(vector, train[known], replace(self.default_settings, steps=_EARLIER_STEPS), seed).vector
 
 
 def _load_pooled(data_set: str, source: DataSource) -> Splits:
-    """Return standardised examples. **Shapes**: features (N, 1, H, W)."""
+    """Return standardised examples, with features of shape (N, 1, H, W)."""
     if data_set != "digits":
         images = fashion_variants.small.load_splits(source)
         return Splits(images.train[:_IMAGES], images.validation[:_VALIDATION_IMAGES], images.test)
+
     digits = load_digits(source)
     pixels = np.asarray(digits.train.features)
     parts = (digits.train, digits.validation, digits.test)
     return Splits(*(Examples((part.features - pixels.mean(axis=0)) / pixels.std(), part.labels) for part in parts))
 
 
+class _Part(NamedTuple):
+    """The examples for training, validation or test, and the number of each one's site."""
+
+    examples: Examples
+    owners: Indices
+
+
 def _load_sites(data_set: str, options: SiteOptions, source: DataSource) -> Splits:
     """Give each example to one site. Together, the sites have the same examples for every seed."""
-    pooled = _load_pooled(data_set, source)
-    parts = [pooled.train[len(pooled.train) // _EARLIER_SHARE :], pooled.validation, pooled.test]
-    tested = [np.arange(len(pooled.test))]
-    if options.differ == "outcome":
-        parts = [Examples(part.features, (part.labels == _OUTCOME[data_set]).astype(np.int64)) for part in parts]
-        tested = [np.flatnonzero(parts[2].labels == label) for label in (0, 1)]  # or "never" would be right in 90 %
-    parts[2] = parts[2][np.concatenate([np.resize(rows, _TESTS // len(tested)) for rows in tested])]
+    pooled = _choose_examples(data_set, options, source)
 
     rng = np.random.Generator(np.random.PCG64(source.seed))
     shares = _draw_shares(options, rng)
-    owners = [_draw_owners(part.labels, shares, rng) for part in parts]
+    parts = [_Part(examples, _draw_owners(examples.labels, shares, rng)) for examples in pooled]
     if options.differ == "inputs":
-        parts = [_rotate(part, own == options.sites - 1) for part, own in zip(parts, owners, strict=True)]
-    if options.mistake != "none":
-        mistaken = options.mistaken_site % options.sites
-        for index, own in enumerate(owners):
-            if index == 2 or options.mistake == "absent":
-                others = np.flatnonzero(own != mistaken)
-                parts[index] = parts[index][others]
-                owners[index] = own[others]
-            else:
-                parts[index] = _add_mistake(parts[index], own == mistaken, options.mistake, rng)
-    parts[2] = RepeatedExamples(parts[2].features, parts[2].labels)
+        parts = [_rotate(part, options.sites - 1) for part in parts]
+
+    train, validation, test = parts
+    mistaken = options.mistaken_site % options.sites
+    if options.mistake == "absent":
+        train, validation, test = (_leave_out(part, mistaken) for part in parts)
+    elif options.mistake != "none":
+        train = _add_mistake(train, mistaken, options.mistake, rng)
+        validation = _add_mistake(validation, mistaken, options.mistake, rng)
+        test = _leave_out(test, mistaken)
+
     names = np.array([f"site-{site}" for site in range(options.sites)])
-    train, validation, test = (names[own] for own in owners)
-    return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
+    return Splits(
+        train.examples,
+        validation.examples,
+        RepeatedExamples(test.examples.features, test.examples.labels),
+        groups=names[train.owners],
+        validation_groups=names[validation.owners],
+        test_groups=names[test.owners],
+    )
+
+
+def _choose_examples(data_set: str, options: SiteOptions, source: DataSource) -> list[Examples]:
+    """Return the training, validation and test examples of all sites together."""
+    pooled = _load_pooled(data_set, source)
+    train = pooled.train[len(pooled.train) // _EARLIER_SHARE :]
+    validation = pooled.validation
+    test = pooled.test
+
+    strata = [np.arange(len(test))]
+    if options.differ == "outcome":
+        train, validation, test = (
+            Examples(part.features, (part.labels == _OUTCOME[data_set]).astype(np.int64))
+            for part in (train, validation, test)
+        )
+        # Both outcomes get half of the test set. Otherwise "never" would be right in 90 %.
+        strata = [np.flatnonzero(test.labels == label) for label in (0, 1)]
+
+    repeated = np.concatenate([np.resize(rows, _TESTS // len(strata)) for rows in strata])
+    return [train, validation, test[repeated]]
 
 
 def _draw_shares(options: SiteOptions, rng: np.random.Generator) -> npt.NDArray[np.float64]:
-    """Return each site's share of each class. **Shapes**: (classes, sites); each row sums to 1."""
+    """Return each site's share of each class, of shape (classes, sites). Each row sums to 1."""
     weights = np.ones((_CLASSES, options.sites))
     if options.differ == "labels":
         weights = rng.dirichlet([_LABELS_ALPHA] * _CLASSES, options.sites).T
@@ -191,24 +233,30 @@ def _draw_shares(options: SiteOptions, rng: np.random.Generator) -> npt.NDArray[
     elif options.differ == "outcome":
         odds = rng.permutation(np.geomspace(1, 5, options.sites))  # up to five times those of another site
         weights = np.stack([weights[0], odds])
+
     weights /= np.arange(1, options.sites + 1) ** options.size_skew
     shares: npt.NDArray[np.float64] = weights / weights.sum(axis=1, keepdims=True)
     return shares
 
 
 def _draw_owners(labels: Indices, shares: npt.NDArray[np.float64], rng: np.random.Generator) -> Indices:
-    """Return the site of each example. Every site gets at least one. **Shapes**: ``labels`` (N,); returns (N,)."""
+    """Return the site of each example. Every site gets at least one."""
     owners: Indices = rng.multinomial(1, shares[labels]).argmax(axis=1)
     for site, label in enumerate(shares.argmax(axis=0)):
         owners[np.flatnonzero(labels == label)[site]] = site
     return owners
 
 
-def _add_mistake(
-    examples: Examples, is_wrong: npt.NDArray[np.bool_], mistake: str, rng: np.random.Generator
-) -> Examples:
-    pixels = np.array(examples.features)
-    labels = np.array(examples.labels)
+def _leave_out(part: _Part, site: int) -> _Part:
+    others = np.flatnonzero(part.owners != site)
+    return _Part(part.examples[others], part.owners[others])
+
+
+def _add_mistake(part: _Part, site: int, mistake: str, rng: np.random.Generator) -> _Part:
+    is_wrong = part.owners == site
+    pixels = np.array(part.examples.features)
+    labels = np.array(part.examples.labels)
+
     if mistake == "codes":
         labels[is_wrong] = (labels[is_wrong] + 1) % (labels.max() + 1)
     elif mistake == "labels":
@@ -216,10 +264,11 @@ def _add_mistake(
     else:
         zero = pixels.min(axis=0)  # where standardising has put a raw value of 0
         pixels[is_wrong] = zero + _UNIT_FACTOR * (pixels[is_wrong] - zero)
-    return Examples(pixels, labels)
+    return _Part(Examples(pixels, labels), part.owners)
 
 
-def _rotate(examples: Examples, is_rotated: npt.NDArray[np.bool_]) -> Examples:
-    pixels = np.array(examples.features)
+def _rotate(part: _Part, site: int) -> _Part:
+    is_rotated = part.owners == site
+    pixels = np.array(part.examples.features)
     pixels[is_rotated] = np.rot90(pixels[is_rotated], axes=(2, 3))
-    return Examples(pixels, examples.labels)
+    return _Part(Examples(pixels, part.examples.labels), part.owners)

@@ -21,18 +21,26 @@ def compute_cox_loss(outputs: Tensor, labels: Tensor) -> Tensor:
     compare losses by their ratios. So the value is an increasing function of it: the share of events for equal hazards,
     and towards 0 for a perfect model.
 
-    **Shapes**: ``outputs`` (B, 1), logarithms of relative hazards; ``labels`` (B, 2), the time and 1 for an event.
-    **Source**: Cox 1972; ties as in Breslow 1974; batches as in Kvamme, Borgan and Scheel 2019.
+    The likelihood is that of Cox 1972, with ties as in Breslow 1974, and batches as in Kvamme, Borgan and Scheel 2019.
 
-    >>> compute_cox_loss(torch.zeros(2, 1), torch.tensor([[3.0, 1.0], [5.0, 0.0]]))
-    tensor(0.5000)
+    Args:
+        outputs: The logarithms of the relative hazards, of shape (B, 1).
+        labels: The time, and 1 for an event or else 0, of shape (B, 2).
+
+    Examples:
+        >>> compute_cox_loss(torch.zeros(2, 1), torch.tensor([[3.0, 1.0], [5.0, 0.0]]))
+        tensor(0.5000)
     """
     latest_first, order = labels[:, 0].neg().sort(stable=True)
     risks = outputs[:, 0].gather(0, order)
     events = labels[:, 1].gather(0, order)
+
+    # In this order, the patients at risk at a time are a prefix, which ends with the last one of that time.
     at_risk = torch.searchsorted(latest_first, latest_first, right=True)
     mean_risks = risks.logcumsumexp(0).gather(0, at_risk - 1) - at_risk.log()
     excess = ((mean_risks - risks) * events).sum()  # over the loss of equal hazards
+
+    # The result has this value, but the gradient of ``excess``.
     value = events.sum() * (1 + functional.elu(excess.detach() / events.sum().clamp(min=1)))
     return (value + (excess - excess.detach())) / len(labels)
 

@@ -34,10 +34,16 @@ if TYPE_CHECKING:
 class SyntheticOptions:
     """Options of a generated task.
 
-    If ``parameters`` is above 0, the task is a :class:`TrivialTask` with a vector of this size.
+    Sleeping simulates nodes that each have their own machine, because it takes the same time with any number of nodes.
 
-    ``training_ms`` and ``scoring_ms`` make the trivial task sleep in each ``train`` and ``evaluate``. This simulates
-    nodes that each have their own machine, because the work takes the same time with any number of nodes.
+    Attributes:
+        examples: The number of examples in all three parts together.
+        features: The number of inputs of each example.
+        classes: The number of Gaussian clouds.
+        seed: Determines the examples.
+        parameters: If above 0, the task is a :class:`TrivialTask` with a vector of this size.
+        training_ms: How long the trivial task sleeps in each ``train``.
+        scoring_ms: How long it sleeps in each ``evaluate``.
     """
 
     examples: int = 2000
@@ -54,6 +60,7 @@ class SyntheticOptions:
                 "A synthetic task needs examples >= 10, features >= 1, classes >= 2 and parameters >= 0, "
                 f"but got {self}."
             )
+
         waits = (self.training_ms, self.scoring_ms)
         if min(waits) < 0 or (any(waits) and not self.parameters):
             raise UsageError(
@@ -68,15 +75,17 @@ def build_blobs(options: SyntheticOptions) -> Splits:
     centres = rng.standard_normal((options.classes, options.features))
     labels = np.arange(options.examples, dtype=np.int64) % options.classes
     features = centres[labels] + rng.standard_normal((options.examples, options.features))
+
     part = options.examples * 15 // 100
-    return split_three_ways(Examples(features.astype(np.float32), labels), part, part)
+    return split_three_ways(Examples(features.astype(np.float32), labels), validation=part, test=part)
 
 
 def build_synthetic_task(options: SyntheticOptions, name: str) -> TorchTask | TrivialTask:
     """Return the classification task, or the trivial task if ``options.parameters`` is set."""
     if options.parameters:
         return TrivialTask(name, options)
-    # the trivial task does not need torch, which takes seconds to import
+
+    # The trivial task does not need torch, which takes seconds to import.
     from flobc.learning.frameworks.pytorch.task import TorchTask  # noqa: PLC0415
     from flobc.learning.tasks.models import build_mlp  # noqa: PLC0415
 

@@ -40,9 +40,12 @@ Each further try could match by chance.
 
 @dataclass(frozen=True)
 class Training:
-    """The ``options`` of a model's task, and what its block states, if that is at hand.
+    """What is known of a model's training. The numbers come from its block, if that is at hand.
 
-    ``claims`` are the trainers' numbers of examples, and ``losses`` the validators' losses of the model.
+    Attributes:
+        options: The options of the model's task.
+        claims: The trainers' numbers of examples.
+        losses: The validators' losses of the model.
     """
 
     options: TaskUri
@@ -52,7 +55,13 @@ class Training:
 
 @dataclass
 class Overlap:
-    """The data that has ``trained`` a model, by name, and the names of ``suspected`` and ``unknown`` data."""
+    """Which data has trained a model.
+
+    Attributes:
+        trained: The data that was recognised, with its division, by name.
+        suspected: The names of data that only has the same number of training examples.
+        unknown: The names of all other data.
+    """
 
     trained: dict[str, Splits] = field(default_factory=dict)
     suspected: list[str] = field(default_factory=list)
@@ -73,13 +82,21 @@ class Overlap:
 
 
 def find_overlap(model: ExportedModel, training: Training | None, data: Path) -> Overlap:
-    """Examine the data as a whole, as a run divides it, and else each of its files, as each site of a study does."""
+    """Examine the data as a whole, as a run divides it, and else each of its files, as each site of a study does.
+
+    Args:
+        model: The exported model.
+        training: What is known of its training. Without it, nothing is recognised.
+        data: The file or folder on which the model is measured.
+    """
     if training is None:
         return Overlap(unknown=[data.name])
+
     whole = _examine(model, training, [data])
     files = list_files(data)
     if whole.trained or files in ([], [data]):
         return whole
+
     parts = _examine(model, training, files)
     return parts if parts.trained or parts.suspected else whole
 
@@ -87,6 +104,7 @@ def find_overlap(model: ExportedModel, training: Training | None, data: Path) ->
 def _examine(model: ExportedModel, training: Training, paths: Sequence[Path]) -> Overlap:
     options = build_data_options(replace(training.options, schema=""), None)
     options = replace(options, encoding=model.encoding, encode_picture=model.pretrained_encoder)
+
     overlap = Overlap()
     for path in paths:
         try:
@@ -95,6 +113,7 @@ def _examine(model: ExportedModel, training: Training, paths: Sequence[Path]) ->
         except UsageError:  # the training could not have read or divided it in this form
             overlap.unknown.append(path.name)
             continue
+
         if has_trained:
             overlap.trained[path.name] = data.splits
         elif len(data.splits.train) in (*training.claims, sum(training.claims)):
@@ -112,18 +131,22 @@ def _gives_encoding(data: LoadedData, options: TaskUri) -> bool:
 
 
 def _gives_loss(model: ExportedModel, training: Training, splits: Splits) -> bool:
+    """Return whether the validation examples give a loss that validators have stated, however they were divided."""
     stated = list(training.losses)
     if not any(stated) or not len(splits.validation):
         return False
     losses = _compute_losses(model.score_examples(splits.validation), model, training.options, splits)
+
+    # One validator had all examples, or all had equal parts, of which any may have had one example more.
     size, rest = divmod(len(losses), len(stated))
-    larger = islice(combinations(stated, rest), _MAX_DIVISIONS)
-    shared = [(size * sum(stated) + sum(each)) / len(losses) for each in larger]
+    choices_of_larger = islice(combinations(stated, rest), _MAX_DIVISIONS)
+    pooled_means = [(size * sum(stated) + sum(larger)) / len(losses) for larger in choices_of_larger]
+    if _is_among(losses, stated + pooled_means):
+        return True
+
+    # Or each validator had the examples of one site.
     groups = splits.validation_groups
-    # One validator had all examples, or all had equal parts, or each had those of one site.
-    return _is_among(losses, stated + shared) or (
-        groups is not None and all(_is_among(losses[groups == name], stated) for name in np.unique(groups))
-    )
+    return groups is not None and all(_is_among(losses[groups == name], stated) for name in np.unique(groups))
 
 
 def _is_among(losses: npt.NDArray[np.float64], means: Sequence[float]) -> bool:
@@ -133,15 +156,17 @@ def _is_among(losses: npt.NDArray[np.float64], means: Sequence[float]) -> bool:
 def _compute_losses(
     scored: Examples, model: ExportedModel, options: TaskUri, splits: Splits
 ) -> npt.NDArray[np.float64]:
-    """Return each example's loss as a validator computes it. **Shapes**: (N,)."""
+    """Return each example's loss as a validator computes it."""
     outputs = torch.tensor(scored.features).double()
     labels = torch.tensor(scored.labels)
     if has_time(model.encoding):  # each gets the loss of its batch, which is right if one validator had all examples
         batches = zip(torch.split(outputs, EVALUATION_BATCH), torch.split(labels, EVALUATION_BATCH), strict=True)
         return torch.cat([compute_cox_loss(*batch).expand(len(batch[1])) for batch in batches]).numpy()
+
     classes = list_classes(model.encoding)
     if not classes:
         return (outputs.flatten() - labels.flatten()).square().numpy()
+
     weights = None
     if options.class_weight:
         weights = torch.tensor(compute_class_weights(options.class_weight, classes, splits.train.labels)).double()
