@@ -42,12 +42,15 @@ def test_a_table_becomes_predictions(table: Path, capsys: pytest.CaptureFixture[
     assert "trainer 0 north; trainer 1 south; trainer 2 west" in output.err
     assert "not learnt from: id (numbers the rows), hospital" in output.err
     assert json.loads(output.out)["accepted"] > 0
+
     assert main([*command, "--rounds", "5", "--seed", "11", "--json"]) == 2  # another value than the run has
     assert main([*command, "--rounds", "8", "--quiet", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["test_accuracy"] > 0.85
     check_services(table.parent / "run")
+
     assert main(["model", "export", "run", "--out", "outcome.safetensors", "--quiet"]) == 0
     assert json.loads(Path("outcome.json").read_text())["encoding"]["label"]["classes"] == ["ill", "well"]
+
     Path("new.csv").write_text("treatment,age\nold,88\nnew,21\n")
     capsys.readouterr()
     assert main(["model", "predict", "outcome.safetensors", "new.csv"]) == 0
@@ -56,13 +59,16 @@ def test_a_table_becomes_predictions(table: Path, capsys: pytest.CaptureFixture[
     assert list(lines[0])[-2:] == ["probability ill", "probability well"]
     assert float(lines[0]["probability ill"]) > 0.5 > float(lines[1]["probability ill"])
     assert float(lines[1]["probability ill"]) + float(lines[1]["probability well"]) == pytest.approx(1, abs=1e-5)
+
     Path("new.csv").write_text("treatment,age\nOLD,88\n")
     assert main(["model", "predict", "outcome.safetensors", "new.csv"]) == 0
     assert "warning: new.csv has 'OLD' in column 'treatment', where the training" in capsys.readouterr().err
+
     table.write_text(table.read_text().replace("new", "newer"))
     Path("run/encoding.json").rename("encoding.json")
     assert main([*command, "--rounds", "9"]) == 2
     assert "is encoded differently here than on the chain" in capsys.readouterr().err
+
     Path("encoding.json").rename("run/encoding.json")
     assert main([*command, "--rounds", "9"]) == 0
     assert "has 'newer' in column 'treatment'" in capsys.readouterr().err
@@ -80,6 +86,7 @@ def check_services(root: Path) -> None:
 @pytest.mark.slow
 def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["init", str(tmp_path / "heart")]) == 0
+
     root = Path(__file__).resolve().parents[2]
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     environment = {**os.environ, "PYTHONPATH": str(root)}
@@ -88,6 +95,7 @@ def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest
     )
     assert "1 passed" in actual.stdout, actual.stdout + actual.stderr
     assert get_task(str(tmp_path / "heart" / "task.py")).name == "heart"
+
     assert main(["init", str(tmp_path / "heart")]) == 2
     assert "never overwritten" in capsys.readouterr().err
 

@@ -33,13 +33,16 @@ def test_the_budget_sets_the_noise_and_ends_the_run(tmp_path):
     params = result.state.params.privacy
     assert params.noise / 1e6 == pytest.approx(1.0396, abs=2e-3)
     assert {entry.updates for entry in result.state.core.trainers.values()} == {3}
+
     verified = result.verify()
     assert verified.complete
     assert verified.epsilon == pytest.approx(8, abs=1e-3)
+
     with closing(open_chain(tmp_path / "run")) as reader:
         spent = read_spending(reader)
     assert spent == compute_spending(result.state)
     assert list(spent.values()) == pytest.approx([8] * 3, abs=1e-3)
+
     with pytest.raises(UsageError, match="lasts for 3 rounds, not for 4"):
         run(**OPTIONS | {"rounds": 4, "dp_noise_multiplier": params.noise / 1e6}, directory=tmp_path / "run")
     with pytest.raises(UsageError, match="--epochs has no effect"):
@@ -48,12 +51,12 @@ def test_the_budget_sets_the_noise_and_ends_the_run(tmp_path):
 
 def test_a_run_says_who_can_read_updates_and_what_noise_hides(tmp_path, capsys):
     private = ["--task=digits:softmax", "--trainers=3", "--dp-epsilon=8"]
-    for name, options, said in (
+    for name, options, expected in (
         ("private", private, "so anyone with the files can read updates; each trainer spent at most epsilon 8"),
         ("open", ["--task=synthetic", "--no-encryption"], "updates are public; no differential privacy"),
     ):
         assert main(["run", *options, "--validators=1", "--rounds=1", "--quiet", "--dir", str(tmp_path / name)]) == 0
-        assert said in capsys.readouterr().out
+        assert expected in capsys.readouterr().out
 
 
 def test_invalid_privacy_settings_without_noise():
@@ -62,11 +65,12 @@ def test_invalid_privacy_settings_without_noise():
 
 
 @pytest.mark.slow
-def test_nobody_can_compute_the_noise_of_a_run(caplog):
+def test_the_noise_of_a_run_cannot_be_recomputed(caplog):
     """PRIV-14: the trainers' keys follow from the seed, which others can guess. Simulations are repeatable instead."""
     first, again = (run(**OPTIONS, seed=1).state.head.header.model for _ in range(2))
     assert first != again
     assert "protects no data" not in caplog.text
+
     text = "run: {task: 'digits:softmax', trainers: 3, validators: 1, rounds: 2, dp_epsilon: 8, seed: %s}"
     simulated = [simulate_text(text % seed, task=None).state.head_digest.hex() for seed in (1, 1, 2)]
     assert simulated[0] == simulated[1] != simulated[2]
@@ -75,7 +79,7 @@ def test_nobody_can_compute_the_noise_of_a_run(caplog):
 
 @pytest.mark.parametrize("is_scenario", [True, False])
 def test_a_model_says_whether_its_noise_or_only_its_keys_are_known(tmp_path, capsys, is_scenario):
-    """PRIV-14: whoever receives the folder has not seen the run's warning."""
+    """PRIV-14: the folder's recipient has not seen the run's warning."""
     options = OPTIONS | {"rounds": 1, "encryption": True}
     if is_scenario:
         result = simulate_text(json.dumps({"run": options}), task=None, directory=tmp_path / "run")
@@ -83,10 +87,12 @@ def test_a_model_says_whether_its_noise_or_only_its_keys_are_known(tmp_path, cap
         result = run(**options, directory=tmp_path / "run")
     export_folder(result.open_chain(), tmp_path / "model")
     capsys.readouterr()
+
     texts = [(tmp_path / "model" / "README.md").read_text()]
     for command, folder, *flags in (("status", "run"), ("status", "run", "--json"), ("verify", "model")):
         assert main([command, str(tmp_path / folder), *flags]) == 0
         texts.append(capsys.readouterr().out)
+
     for text in texts:
         assert ("epsilon protects no data" in " ".join(text.split())) == is_scenario
         assert ("the keys follow from a run's seed" in " ".join(text.split())) != is_scenario
@@ -101,9 +107,11 @@ def test_a_killed_run_repeats_its_noise(tmp_path):
         simulation = SimulationEngine(settings, EngineDeps(prepared, shards, KillSwitch(7).guard(stores), Observer()))
         with closing(simulation), pytest.raises(Killed):
             simulation.run(settings.rounds)
+
     shutil.copytree(tmp_path / "one", tmp_path / "two")
     for path in (tmp_path / "two" / "payloads").iterdir():
         path.unlink()
+
     heads = [run(**OPTIONS, directory=tmp_path / name).state.head_digest for name in ("one", "two")]
     assert heads[0] == heads[1]
     assert (tmp_path / "one" / "noise.key").stat().st_mode & 0o777 == 0o600
@@ -119,7 +127,7 @@ def test_attackers_that_know_the_others_see_private_updates():
 
 @pytest.mark.slow
 def test_a_resumed_run_counts_updates_that_came_too_late(tmp_path):
-    """PRIV-16: no block contains them, but whoever has the directory can read them."""
+    """PRIV-16: no block contains them, but the directory's owner can read them."""
     changes = {
         "dp_epsilon": 0,
         "dp_noise_multiplier": 4,
@@ -130,6 +138,7 @@ def test_a_resumed_run_counts_updates_that_came_too_late(tmp_path):
     }
     for rounds in (1, 2, 8):
         run(**OPTIONS | changes | {"rounds": rounds}, directory=tmp_path)
+
     numbers = {}
     for header in FilePayloads(tmp_path / "payloads").list_headers():
         numbers.setdefault(header.trainer, []).append(header.updates)

@@ -39,12 +39,15 @@ def test_a_signed_model(root: Path, tmp_path: Path) -> None:
     pytest.importorskip("model_signing")
     out = tmp_path / "model"
     assert main(["model", "export", str(root), "--out", str(out), "--sign", str(write_key(tmp_path)), "--quiet"]) == 0
+
     actual = verify(out, tmp_path / "public.pem")
     assert actual.returncode == 0, actual.stderr
+
     envelope = json.loads((out / "model.sig").read_text())["dsseEnvelope"]
     statement = json.loads(base64.b64decode(envelope["payload"]))
     assert statement["subject"][0]["name"] == "model"
     assert "flobc.json" in [item["name"] for item in statement["predicate"]["resources"]]
+
     chain.flip_byte(out / "model.safetensors", 900)
     assert verify(out, tmp_path / "public.pem").returncode != 0
 
@@ -68,6 +71,7 @@ def test_invalid_signing_leaves_nothing(
     if wrong == "text":
         key.write_text("no key")
     out = tmp_path / ("model.safetensors" if wrong == "extension" else "model")
+
     capsys.readouterr()
     assert main(["model", "export", str(root), "--out", str(out), "--sign", str(key), "--quiet"]) == 2
     assert ("names a file" if wrong == "extension" else "cannot sign a model") in capsys.readouterr().err

@@ -52,10 +52,11 @@ FAULTS: dict[str, tuple[str, Forger, Fault]] = {
 
 
 def require_honest_unharmed(simulation: Simulation, rounds: int = ROUNDS) -> None:
-    """The chain went on, every honest update entered its model, and no honest trust fell to a penalty."""
+    """The chain continued, every honest update entered its model, and no honest trust fell to a penalty."""
     report = simulation.verify()
     assert report.height == rounds
     assert report.rejected_records == 0
+
     trust = simulation.run(rounds).core.trust.entries
     for index in HONEST:
         decisions = simulation.get_decisions(index)
@@ -114,7 +115,7 @@ def test_a_huge_update_is_shortened_from_the_first_round_on() -> None:
 
 
 def test_invalid_huge_update_breaks_the_norm_bound() -> None:
-    """ROUND-7: what is far longer than the last block's median is a fault, before anybody scores it."""
+    """ROUND-7: what is far longer than the last block's median is a fault, before it is scored."""
     simulation = forge(lengthen, codec="float32", scoring="alone")
     first, *others = simulation.get_decisions(FORGER)
     assert first.reason in (Reason.LOW_SCORE, Reason.ACCEPTED)  # no block yet that could bound the first round
@@ -182,7 +183,7 @@ IGNORED: dict[str, Forger] = {
         change_base(payload, max(0, payload.header.base_height - 1), run) if payload.header.base_height else ()
     ),
     "a base that no chain has": lambda payload, run: change_base(payload, LARGE, run),
-    "a key that nobody admitted": sign_by_stranger,
+    "a key that was never admitted": sign_by_stranger,
     "a signature that does not verify": break_signature,
     "another chain": name_other_chain,
     "another codec": forge_header(FORGER, lambda header: {"codec": "sign"}),
@@ -194,7 +195,7 @@ IGNORED: dict[str, Forger] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("forger", IGNORED.values(), ids=IGNORED.keys())
 def test_invalid_payload_that_proves_nothing_is_ignored(forger: Forger) -> None:
-    """ROUND-1 to ROUND-4: no vote, no penalty, for anyone could have sent it; the deadline closes the round."""
+    """ROUND-1 to ROUND-4: no vote, no penalty, because anyone could have sent it; the deadline closes the round."""
     simulation = forge(forger)
     assert simulation.get_decisions(FORGER) == []
     assert [round.block.closing for round in simulation.recorder.rounds] == ["deadline"] * ROUNDS
@@ -209,7 +210,7 @@ def drop_signature(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
 
 @pytest.mark.parametrize("spoil", [garble, omit_chunk, drop_signature])
 def test_what_others_send_under_a_header_does_not_replace_the_real_payload(spoil: Forger) -> None:
-    """ROUND-4: a payload that its trainer does not vouch for harms nobody, whoever's header it comes with."""
+    """ROUND-4: a payload that its trainer does not vouch for does no harm, under any trainer's header."""
 
     def spoil_everybody(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
         base = payload.header.base_height
@@ -228,7 +229,7 @@ def test_a_copied_payload_weighs_nothing_a_second_time(scheme: str) -> None:
     copied = []
 
     def copy_other(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
-        """The first payload that somebody else published for this base, signed as one's own."""
+        """The first payload that another trainer published for this base, signed by the forger."""
         base = payload.header.base_height
         others = [item for item in run.published if item.header.base_height == base]
         copied.extend(others[:1])
@@ -236,6 +237,7 @@ def test_a_copied_payload_weighs_nothing_a_second_time(scheme: str) -> None:
 
     simulation = Simulation(build_settings(scheme))
     simulation.run(ROUNDS, ForgedRun, forgers={FORGER: copy_other})
+
     duplicates = 0
     for block in simulation.blocks:
         roots = [header.payload_root for header in block.body.headers]
@@ -291,7 +293,7 @@ def test_resent_payloads_change_nothing() -> None:
 
 
 def test_two_headers_for_one_identity_are_evidence() -> None:
-    """CHAIN-12: the equivocating trainer is convicted, nobody else."""
+    """CHAIN-12: only the equivocating trainer is convicted."""
 
     def equivocate(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
         return [payload, resign(payload, run.get_identity(FORGER), payload.chunks, num_examples=7)]

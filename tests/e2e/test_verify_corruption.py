@@ -342,10 +342,12 @@ def test_unlogged_blocks_are_checked_all_the_same(small_chain: Path, tmp_path: P
     """CHAIN-6, AGG: certificates and payloads still speak where the log does not."""
     root = chain.copy_chain(small_chain, tmp_path / "run")
     chain.write_records(root, [])
+
     flip_payload_chunk(root)
     with pytest.raises(VerificationError) as caught:
         verify(root)
     assert (caught.value.height, caught.value.rule) == (2, "ROUND-4")
+
     chain.change_block(root, 1, drop_seal)
     with pytest.raises(VerificationError) as caught:
         verify(root)
@@ -383,7 +385,7 @@ def test_block_store_behind_the_log_is_a_warning(small_chain: Path, tmp_path: Pa
 
 
 def test_missing_payload_leaves_its_height_to_the_certificate(small_chain: Path, tmp_path: Path) -> None:
-    """Height 3 goes on from the stored model of height 2."""
+    """Height 3 continues from the stored model of height 2."""
     root = chain.copy_chain(small_chain, tmp_path / "run")
     chain.get_payload_path(root, 2).unlink()
     report = verify(root)
@@ -462,6 +464,7 @@ def test_any_flipped_byte_of_a_run_is_noticed(shaken_chain: Path, data: st.DataO
     content = path.read_bytes()
     offset, flip = data.draw(st.integers(0, len(content) - 1)), data.draw(st.integers(1, 255))
     path.write_bytes(content[:offset] + bytes([content[offset] ^ flip]) + content[offset + 1 :])
+
     try:
         report = verify(shaken_chain)
     except FlobcError:

@@ -59,9 +59,9 @@ def test_exit_code(
     root = chain.copy_chain(small_chain, tmp_path / "run")
     damage(root)
     assert main(["verify", str(root), *options]) == code
-    spoken = capsys.readouterr()
-    assert words in spoken.err
-    assert bool(spoken.out) == (code == 0)
+    output = capsys.readouterr()
+    assert words in output.err
+    assert bool(output.out) == (code == 0)
 
 
 def test_export_without_payloads_asks_too_much_of_full(
@@ -77,14 +77,17 @@ def test_export_without_payloads_asks_too_much_of_full(
 def test_a_chain_can_be_asked_for_by_its_id(
     small_chain: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """CHAIN-1: an export brings its own genesis, so one that somebody made up holds as well as the right one."""
+    """CHAIN-1: an export brings its own genesis, so a made-up chain verifies as well as the right one."""
     other = chain.build_chain(tmp_path / "other", seed=99, rounds=1)
     wanted = get_chain_id(load_genesis(small_chain)).hex()
+
     assert main(["verify", str(small_chain), "--chain-id", wanted, "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["chain"] == wanted
+
     assert main(["verify", str(other)]) == 0
     assert wanted not in capsys.readouterr().out
     assert main(["verify", str(other), "--chain-id", wanted]) == 3
     assert "CHAIN-1" in capsys.readouterr().err
+
     assert main(["verify", str(small_chain), "--chain-id", wanted[:16]]) == 2
     assert "64 hex digits" in capsys.readouterr().err

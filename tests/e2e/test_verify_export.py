@@ -67,7 +67,7 @@ def test_export_replays_to_the_same_digests(small_chain: Path, exported: Path) -
     assert there.complete
 
 
-def test_a_chain_that_goes_on_during_its_export_is_complete_up_to_the_height_it_had(
+def test_a_chain_that_grows_during_its_export_is_complete_up_to_the_height_it_had(
     small_chain: Path, tmp_path: Path
 ) -> None:
     reader, out = open_chain(small_chain), tmp_path / "chain.zip"
@@ -83,6 +83,7 @@ def test_stored_secrets_open_an_export(small_chain: Path, tmp_path: Path) -> Non
     out, folder, file, key = (tmp_path / name for name in ("chain.zip", "secrets", "file", "key"))
     reader = open_chain(small_chain)
     export_chain(reader, out)
+
     folder.mkdir()
     store, chain_id = FileSecrets(folder, get_chain_id(reader.genesis)), get_chain_id(reader.genesis)
     payload_reader = PayloadReader(reader.genesis, reader.keys)
@@ -91,8 +92,10 @@ def test_stored_secrets_open_an_export(small_chain: Path, tmp_path: Path) -> Non
             payload = reader.payload(decision.update)
             assert payload is not None
             store.put(payload.header, payload_reader.find_secret(payload))
+
     auditor = create_key_file(key)
     file.write_text(encode_grant(chain_id, auditor.public_key, StoredSecrets([folder], chain_id)))
+
     verify = ["verify", "--full", "--quiet", str(out)]
     assert main(verify) == 3
     assert main([*verify, "--secrets", str(folder)]) == 0
@@ -147,6 +150,7 @@ def test_failed_export_leaves_nothing(small_chain: Path, tmp_path: Path) -> None
     with pytest.raises(DataError, match="bytes instead of"):
         export_chain(open_chain(root), tmp_path / "out" / "chain.zip")
     assert list((tmp_path / "out").iterdir()) == []
+
     (tmp_path / "file").write_text("")
     with pytest.raises(UsageError, match="cannot be written"):
         export_chain(open_chain(small_chain), tmp_path / "file" / "chain.zip")
@@ -164,11 +168,12 @@ def test_progress_of_an_export_ends_at_all(small_chain: Path, tmp_path: Path) ->
 def test_any_flipped_byte_is_found_or_means_nothing(
     exported: Path, tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
-    """A zip has bytes that say nothing (times, attributes); every other one must be missed by nobody."""
+    """A zip has bytes that say nothing (times, attributes); a change to any other one must be found."""
     content = bytearray(exported.read_bytes())
     content[data.draw(st.integers(0, len(content) - 1))] ^= data.draw(st.integers(1, 255))
     path = tmp_path_factory.mktemp("flip") / "chain.zip"
     path.write_bytes(content)
+
     expected = read_all(open_chain(exported))
     try:
         reader = open_chain(path)
@@ -257,7 +262,7 @@ def test_invalid_places_are_one_sentence(tmp_path: Path) -> None:
 
 
 class Reader(Observer):
-    """Verifies and exports the run from outside while it goes on."""
+    """Verifies and exports the run from outside while it is in progress."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -299,13 +304,16 @@ def test_model_can_be_checked_by_hand(small_chain: Path, tmp_path: Path) -> None
     manifest = json.loads((tmp_path / "model.json").read_text())
     for name, digest in manifest["files"].items():
         assert sha256((tmp_path / name).read_bytes()).hexdigest() == digest
+
     vector = (tmp_path / "model.vector").read_bytes()
     width = 4 * manifest["chunk_size"]
     assert merkle_root([vector[i : i + width] for i in range(0, len(vector), width)]).hex() == manifest["model_digest"]
+
     header = bytes.fromhex(manifest["header"])
     assert bytes.fromhex(manifest["model_digest"]) in header
     digest = sha256(bytes([14]) + b"flobc/1/Header" + header).digest()
     assert digest.hex() == manifest["header_digest"]
+
     signers = set()
     for seal in manifest["certificate"]:
         key = bytes.fromhex(seal["validator"])
@@ -313,6 +321,7 @@ def test_model_can_be_checked_by_hand(small_chain: Path, tmp_path: Path) -> None
         crypto_sign_open(bytes.fromhex(seal["signature"]) + bytes([12]) + b"flobc/1/Seal" + message, key)
         signers.add(seal["validator"])
     assert len(signers & set(manifest["validators"])) >= manifest["quorum"]
+
     (tensor,) = manifest["tensors"]
     part = np.frombuffer(vector, "<f4")[slice(*tensor["coordinates"])]
     exported = load_file(tmp_path / "model.safetensors")[tensor["name"]]
@@ -338,10 +347,12 @@ def test_invalid_model_is_not_exported(small_chain: Path, tmp_path: Path) -> Non
     chain.flip_byte(chain.get_model_path(root, 2), 5)
     with pytest.raises(VerificationError, match="height 2 breaks AGG"):
         export_model(open_chain(root), out, 2)
+
     chain.get_model_path(root, 2).unlink()
     chain.get_payload_path(root, 2).unlink()
     with pytest.raises(DataError, match=r"model of height 2 is not stored .* and cannot be recomputed"):
         export_model(open_chain(root), out, 2)
+
     chain.change_block(root, 3, chain.change_score)
     with pytest.raises(VerificationError, match="height 3 breaks CHAIN-7"):
         export_model(open_chain(root), out, 3)
@@ -357,7 +368,7 @@ def test_proof_from_an_export_holds(exported: Path) -> None:
 
 
 def test_what_passes_for_a_model_is_not_exported(small_chain: Path, tmp_path: Path) -> None:
-    """An export carries what the chain names, not what somebody laid under that name."""
+    """An export carries what the chain names, not any file that was stored under that name."""
     root = Path(shutil.copytree(small_chain, tmp_path / "run"))
     for path in (root / "models").glob("*.model"):
         path.write_bytes(bytes(84))

@@ -13,15 +13,17 @@ from flobc.protocol.messages import Join, Request
 def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, join: Join, timeout_s: float) -> int:
     """Send the request until a certified state contains the trainer, and return that state's height.
 
-    **Raises** UsageError if the chain does not admit the trainer, TransientError like ``send_requests``.
+    Raises:
+        UsageError: The chain does not admit the trainer.
+        TransientError: A server does not answer, or the time runs out.
     """
 
     def is_admitted(state: ChainState, _: Request) -> bool:
         if join.trainer in state.core.trainers:
             return True
-        health_issue = find_join_refusal(state, join)
-        if health_issue is not None:
-            raise UsageError(f"The chain does not admit this trainer: {health_issue}")
+        refusal = find_join_refusal(state, join)
+        if refusal is not None:
+            raise UsageError(f"The chain does not admit this trainer: {refusal}")
         return False
 
     return send_requests(genesis, ledger, updates, [join], is_admitted, timeout_s).height

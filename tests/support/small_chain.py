@@ -125,15 +125,18 @@ def commit_wrong_result(root: Path, height: int, **changes: object) -> None:
     """Let all validators lie alike about these fields of the last height's result, in log and block store."""
     *_, (_, state) = fold(root, read_records(root)[: find_commit(root, height) + 1])
     result = dataclasses.replace(state.head.result, **changes)
+
     records = read_records(root)[: find_close(root, height) + 1]
     *_, (_, state) = fold(root, records)
     assert state.closed is not None
     digest = compute_header_digest(state.closed.build_proposal(result).header)
+
     liars = get_validators()[:QUORUM]
     for key in liars:
         records.append(encode_record(sign(Ready(state.chain, key.public_key, height, digest, result), key)))
     for key in liars:
         records.append(encode_record(sign(Seal(state.chain, key.public_key, height, digest), key)))
+
     write_records(root, records)
     *_, (_, state) = fold(root, records)
     store_block(root, height, state.head)

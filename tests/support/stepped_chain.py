@@ -37,6 +37,7 @@ class SteppedChain:
         genesis = build_genesis(params=build_params(codec=codec, **params))
         self.genesis = replace(genesis, model=spec, initial_model=compute_model_digest(first, SIZE))
         self.coding = build_step_coding(self.genesis)
+
         self.headers = [build_initial_state(self.genesis).head.header]
         self.vectors = {self.genesis.initial_model: first}
         self.steps: dict[bytes, bytes] = {}
@@ -61,11 +62,13 @@ class SteppedChain:
         return digest
 
     def get_model(self, digest: bytes) -> Vector | None:
-        self.sent += ["model"] * (digest in self.vectors)
+        if digest in self.vectors:
+            self.sent.append("model")
         return self.vectors.get(digest)
 
     def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
-        self.sent += ["step"] * (digest in self.steps)
+        if digest in self.steps:
+            self.sent.append("step")
         return self.steps.get(digest)
 
     def get(self, height: int) -> Block | None:

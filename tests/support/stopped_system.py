@@ -47,6 +47,7 @@ def build_stopped_system(run: Path, root: Path) -> Path:
         shutil.copy(run / name, root / name)
     save_plan(root, PLAN)
     shutil.copytree(run / "models", root / "nodes" / "validator-0" / "models")
+
     data, payloads = root / "kafka" / "data", FilePayloads(run / "payloads")
     write_partition(data, f"{log}-0", read_records(run))
     sent = [payload for path in sorted((run / "payloads").iterdir()) if (payload := payloads.get(read_id(path)))]

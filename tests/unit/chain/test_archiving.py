@@ -238,7 +238,7 @@ def test_the_command_archives_and_verifies(
 def test_the_command_fails_if_blocks_were_lost(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The chart's Job fails with it, so that somebody notices."""
+    """The chart's Job fails with it, so that the operator notices."""
     archive(root, tmp_path, 1, 3)
     monkeypatch.setattr("flobc.cli.commands.chain.open_source", lambda *_: LiveReader(root, 6, 8))
     command = ["chain", "archive", "ledger:7100", "--out", str(tmp_path)]

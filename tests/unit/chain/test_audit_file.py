@@ -27,8 +27,10 @@ def test_the_auditor_gets_the_secrets(tmp_path: Path) -> None:
     """PRIV-11"""
     text = encode_grant(CHAIN, AUDITOR.public_key, SECRETS)
     assert not any(secret.hex() in text for secret in SECRETS.values())
+
     path = write(tmp_path / "secrets", text)
     assert load_grant(path, CHAIN, AUDITOR) == SECRETS
+
     with pytest.raises(UsageError, match="are for auditor"):
         load_grant(path, CHAIN, identity("another"))
     with pytest.raises(UsageError, match="are for chain"):

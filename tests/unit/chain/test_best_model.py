@@ -50,74 +50,84 @@ def test_the_first_of_equals_stays_until_the_validators_change():
 
 def record(blocks):
     """Record a chain whose model 3 is the best, with a restart before each block."""
-    held, chain = SteppedChain("int16", 4), Chain()
-    chain.genesis = held.genesis = replace(held.genesis, training="{}")
-    chain.state = build_initial_state(held.genesis)
-    stores = build_ledger_stores(held.genesis)
+    stepped, chain = SteppedChain("int16", 4), Chain()
+    chain.genesis = stepped.genesis = replace(stepped.genesis, training="{}")
+    chain.state = build_initial_state(stepped.genesis)
+    stores = build_ledger_stores(stepped.genesis)
+
     for height in range(1, blocks + 1):
         for validator in range(4):
             chain.report(validator, loss=1000 + abs(height - 4), metric=0)
         chain.close_round()
         state = encode(chain.state.core)
-        made = held.grow()
+        made = stepped.grow()
         block = chain.commit(made.model, model_step=made.model_step, optimizer=made.optimizer)
-        history = ModelHistory(held.genesis, stores, held)
+
+        history = ModelHistory(stepped.genesis, stores, stepped)
         assert history.has_first()
         history.add(block.header)
         history.compare(block.certified_header)
         stores.states.put(block.header.state, state)
         stores.blocks.append(block)
         history.take_snapshot_if_due(block.header)
-    return held, chain, stores, history
+    return stepped, chain, stores, history
 
 
 def test_a_full_store_keeps_a_best_model_that_it_had_only_as_steps():
-    held, _, stores, history = record(7)
-    digest = held.headers[3].model
+    stepped, _, stores, history = record(7)
+    digest = stepped.headers[3].model
     assert not stores.models.has(digest)
     history.make_room()
-    assert np.array_equal(history.get(digest), held.vectors[digest])
+    assert np.array_equal(history.get(digest), stepped.vectors[digest])
 
 
 def test_the_best_model_outlasts_restarts_pruning_a_stop_and_rebuilds(tmp_path):
-    held, chain, stores, history = record(3 * SHORTEST_INTERVAL + 1)
-    assert history.get(held.headers[4].model) is None
+    stepped, chain, stores, history = record(3 * SHORTEST_INTERVAL + 1)
+    assert history.get(stepped.headers[4].model) is None
+
     keeper = CheckpointKeeper()
-    for offset, step in enumerate(fold_log(build_initial_state(held.genesis), chain.log), 1):
+    for offset, step in enumerate(fold_log(build_initial_state(stepped.genesis), chain.log), 1):
         keeper.take(step, offset)
     for height in range(1, keeper.newest.height):
         stores.blocks.drop(height)
 
-    parts = (held.genesis, stores.blocks, stores.states, history)
+    parts = (stepped.genesis, stores.blocks, stores.states, history)
     server = LedgerServer(*parts, get_checkpoint=lambda: keeper.newest, get_best=stores.index.get_best)
     try:
         with closing(LedgerReader([server.start("127.0.0.1:0")])) as reader:
             best = find_best(reader)
             assert export_folder(reader, tmp_path / "best", best.height)["height"] == 3
-            rebuilt = build_ledger_stores(held.genesis)
+
+            rebuilt = build_ledger_stores(stepped.genesis)
             rebuild(reader, rebuilt)
             assert rebuilt.index.get_best() == best
             assert rebuilt.models.has(best.block.header.model)
+
             keep_best(tmp_path / "system", [reader.name])
             assert verify_model(tmp_path / "best").height == 3
+
             export_chain(reader, tmp_path / "ledger.zip")
             assert verify(tmp_path / "ledger.zip") == verify(reader.name)
+
             forged = replace(best.child, header=replace(best.child.header, loss=0))
             stores.index.put_best(replace(best, child=forged))
             with pytest.raises(VerificationError):
                 find_best(reader)
     finally:
         server.stop(0)
-    assert np.array_equal(np.fromfile(tmp_path / "best" / "flobc.vector", "<f4"), held.vectors[held.headers[3].model])
+    assert np.array_equal(
+        np.fromfile(tmp_path / "best" / "flobc.vector", "<f4"), stepped.vectors[stepped.headers[3].model]
+    )
 
     root = tmp_path / "system"
     (root / "settings.json").write_text("{}")
     save_plan(root, PLAN)
-    (root / "genesis").write_bytes(encode(held.genesis))
+    (root / "genesis").write_bytes(encode(stepped.genesis))
     (root / CHECKPOINT).write_bytes(encode(keeper.newest))
-    log = f"{get_topic_names(held.genesis)[0]}-0"
+    log = f"{get_topic_names(stepped.genesis)[0]}-0"
     write_partition(root / "kafka" / "data", log, chain.log)
     min((root / "kafka" / "data" / log).iterdir()).unlink()
+
     export_chain(OfflineReader(root), tmp_path / "chain.zip", payloads=False)
     for name, opened in (("stopped", OfflineReader(root)), ("exported", open_chain(tmp_path / "chain.zip"))):
         with closing(opened):
@@ -133,24 +143,24 @@ def test_a_dead_ledger_does_not_keep_a_system_from_stopping(tmp_path, caplog):
 
 def test_a_studys_validator_keeps_the_best_model_through_a_restart(tmp_path):
     """STUDY-20."""
-    held, chain, _, _ = record(9)
-    for step in fold_log(build_initial_state(held.genesis), chain.log):
+    stepped, chain, _, _ = record(9)
+    for step in fold_log(build_initial_state(stepped.genesis), chain.log):
         if step.committed is None:
             continue
         if step.committed.height in (1, 7):
-            retention = Retention(Mock(), None, held.genesis.initial_model)
+            retention = Retention(Mock(), None, stepped.genesis.initial_model)
             keeper = BestModelKeeper(tmp_path / "best", retention)
         retention.on_block(step.committed.header)
         retention.on_commit(step.after)
         keeper.on_block(step.before.head.certified_header, step.committed.certified_header)
     # From height 5 on, models are still bases of updates (ROUND-4).
-    assert [height for height in range(1, 7) if held.headers[height].model in retention.models] == [3, 5, 6]
+    assert [height for height in range(1, 7) if stepped.headers[height].model in retention.models] == [3, 5, 6]
 
 
 def test_a_ledger_that_missed_the_best_model_asks_the_validators():
     """STUDY-20."""
-    held, _, stores, history = record(9)
+    stepped, _, stores, history = record(9)
     stores.steps.keep_only(frozenset())
-    digest = held.headers[3].model
-    assert np.array_equal(history.get(digest), held.vectors[digest])
-    assert history.get(held.headers[4].model) is None
+    digest = stepped.headers[3].model
+    assert np.array_equal(history.get(digest), stepped.vectors[digest])
+    assert history.get(stepped.headers[4].model) is None

@@ -1,4 +1,4 @@
-"""Coming into a chain that runs already (CHAIN-9): invitations as files, requests, and what becomes of them."""
+"""Joining a running chain (CHAIN-9): invitations as files, requests, and what becomes of them."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_a_member_needs_no_join_and_an_open_chain_no_invitation(tmp_path: Path) 
     assert NEWCOMER.public_key in apply_record(build_initial_state(open_chain), encode_record(join)).core.trainers
 
 
-def test_invalid_who_may_not_ask_is_told_why(tmp_path: Path) -> None:
+def test_invalid_requests_to_join_are_refused_with_the_reason(tmp_path: Path) -> None:
     path = tmp_path / "invitation"
     invite(path)
     other = build_genesis(params=build_params(mode="invite"), salt="other")
@@ -82,6 +82,7 @@ def test_invalid_who_may_not_ask_is_told_why(tmp_path: Path) -> None:
     ):
         with pytest.raises(UsageError, match=sentence):
             find_join(genesis, NEWCOMER, "joiner", file)
+
     # A plan may change these, so a trainer reports them and waits.
     for genesis, sentence in (
         (build_genesis(), "is not on its allowlist"),
@@ -104,18 +105,20 @@ def test_invalid_a_damaged_invitation_is_refused_and_never_quoted(tmp_path: Path
         path.write_text(json.dumps(data))
     else:
         path.write_text("" if change == "empty" else path.read_text()[:-40])
+
     with pytest.raises(DataError, match="is not an invitation, or is damaged") as caught:
         load_invitation(path, INVITE)
     assert secret[:16] not in str(caught.value)
 
 
-def test_invalid_only_the_operator_of_a_chain_that_invites_does(tmp_path: Path) -> None:
+def test_invalid_invitations_by_other_keys_or_on_other_chains(tmp_path: Path) -> None:
     path = tmp_path / "invitation"
     with pytest.raises(UsageError, match="admission is 'allowlist'"):
         create_invitation(path, build_initial_state(build_genesis()), OPERATOR, 1, 10)
     with pytest.raises(UsageError, match="The operator of this chain is"):
         create_invitation(path, build_initial_state(INVITE), NEWCOMER, 1, 10)
     assert not path.exists()
+
     create_invitation(path, build_initial_state(INVITE), OPERATOR, 1, 10)
     before = path.read_bytes()
     with pytest.raises(UsageError, match="an invitation is never overwritten"):
@@ -129,12 +132,14 @@ def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest
     params = build_params(mode="invite")
     genesis = replace(INVITE, params=replace(params, admission=replace(params.admission, operator=public)))
     (tmp_path / "genesis").write_bytes(encode(genesis))
+
     common = ["--genesis", str(tmp_path), "--key", str(operator), "--out", str(tmp_path / "out")]
     assert main(["ops", "member", "invite", *common, "--until-height", "9", "--max-uses", "3", "--json"]) == 0
     made = json.loads(capsys.readouterr().out)
     invitation = load_invitation(tmp_path / "out", genesis).invitation
     assert (invitation.max_joins, invitation.expires_height) == (3, 9) == (made["max_joins"], made["until_height"])
     assert made["invite_key"] == invitation.invite_key.hex()
+
     for arguments, sentence in (
         (["ops", "member", "invite", *common, "--until-height", "9"], "never overwritten"),
         (["ops", "member", "invite", *common, "--until-height", "soon"], "--until-height must be a whole number"),
@@ -146,7 +151,7 @@ def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest
 
 @dataclass
 class Waiting:
-    """A chain that moves while somebody waits for it, on a clock that moves by waiting."""
+    """A chain that moves while a trainer waits for it, on a virtual clock."""
 
     chain: Chain
     now_s: float = 0.0
@@ -159,7 +164,7 @@ class Waiting:
         self.sent: list[float] = []
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
-        """Take a request as the updates topic does. It gets lost, but for the last one."""
+        """Take a request as the updates topic does. Only the last one arrives."""
         self.sent.append(self.now_s)
         answer: Future[None] = Future()
         answer.set_result(None)
@@ -193,21 +198,24 @@ def test_a_request_is_made_again_until_a_certified_state_has_the_trainer(tmp_pat
     assert height == 12, "the round that was open when it was let in makes the first block that says so"
     assert NEWCOMER.public_key in read_certified_state(simulation.chain.genesis, simulation.ledger).core.trainers
     assert simulation.ask(simulation.join) == height
-    assert len(simulation.sent) == 12, "who is in does not ask"
+    assert len(simulation.sent) == 12, "an admitted trainer sends no request"
 
 
-def test_invalid_an_invitation_that_can_help_nobody_is_told(tmp_path: Path) -> None:
+def test_invalid_an_unusable_invitation_is_reported(tmp_path: Path) -> None:
     """CHAIN-9: expired, used up, or no room."""
     simulation = Waiting(Chain(params=build_params(mode="invite")), admits_after_s=1e9)
     with pytest.raises(UsageError, match="expired at height 3"):
         simulation.ask(invite(tmp_path / "expiring", simulation.chain.genesis, until=3))
+
     used = load_invitation_for(simulation, tmp_path / "used")
     simulation.chain.send(build_join(simulation.chain.genesis, identity("somebody"), "joiner", used))
     simulation.make_block()
     with pytest.raises(UsageError, match="1 joins are used up"):
         simulation.ask(build_join(simulation.chain.genesis, NEWCOMER, "joiner", used))
+
     with pytest.raises(TransientError, match="did not accept 1 of 1 requests within"):
         simulation.ask(invite(tmp_path / "good", simulation.chain.genesis), timeout_s=3)
+
     full = Waiting(Chain(params=build_params(mode="invite", max_trainers=3)))
     with pytest.raises(UsageError, match="the chain has 3 trainers"):
         full.ask(invite(tmp_path / "full", full.chain.genesis))
@@ -227,7 +235,7 @@ def load_invitation_for(simulation: Waiting, path: Path) -> Invited:
 
 
 def test_invalid_a_ledger_that_lies_is_not_believed() -> None:
-    """CHAIN-6: a head without its certificate says nothing about who is in."""
+    """CHAIN-6: a head without its certificate proves nothing about the members."""
     simulation = Waiting(Chain(params=build_params(mode="open")))
     simulation.make_block()
     block = simulation.blocks._blocks[1]
@@ -253,7 +261,7 @@ def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servi
 
 @pytest.mark.parametrize("simulation", slow_except(["invite", "open"], "invite"), indirect=True)
 def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: ServiceSimulation, tmp_path: Path) -> None:
-    """CHAIN-9: nobody but the trainer itself does anything."""
+    """CHAIN-9: only the trainer itself has to act."""
     path = tmp_path / "invitation" if simulation.genesis.params.admission.mode == "invite" else None
     if path is not None:
         create_invitation(path, build_initial_state(simulation.genesis), OPERATOR, 1, 100)
@@ -270,7 +278,7 @@ def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: Servi
 
 @pytest.mark.slow
 @pytest.mark.parametrize("simulation", ["open"], indirect=True)
-def test_a_trainer_service_repeats_its_request_while_nobody_answers(
+def test_a_trainer_service_repeats_its_request_while_no_validator_answers(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """CHAIN-9: no validator runs at first, so no block can prompt the trainer."""

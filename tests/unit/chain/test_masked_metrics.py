@@ -1,4 +1,4 @@
-"""Commands, pages and metrics show no figure that nobody can measure on a chain with secure aggregation."""
+"""With secure aggregation, commands, pages and metrics show no number that validators cannot measure."""
 
 from __future__ import annotations
 
@@ -52,12 +52,14 @@ def test_the_explorer_shows_no_score_and_counts_no_round_of_keys_as_missed():
     blocks = [reader.require_block(height) for height in range(1, reader.height + 1)]
     (trainer, *_) = set.intersection(*({item.trainer for item in block.accepted} for block in blocks[1:]))
     update, validator = blocks[1].accepted[0].update.hex(), reader.genesis.validators[0].hex()
+
     explorer = Explorer(reader, True)
     server = WebServer(explorer)
     try:
         with httpx.Client(base_url=server.start("127.0.0.1:0")) as client:
             wait_until(lambda: explorer.index.height == len(blocks), "the index")
             assert "The updates are masked, and not scored" in client.get("/").text
+
             lists = ("/", "/blocks/2", "/trainers", "/validators")
             for path in (*lists, f"/updates/{update}", f"/trainers/{trainer.hex()}", f"/validators/{validator}"):
                 page = client.get(path).raise_for_status().text

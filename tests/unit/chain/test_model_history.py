@@ -103,7 +103,7 @@ def test_a_damaged_step_is_found_at_the_start_and_replaced_by_the_model(caplog: 
     ledger.require_models(1)
 
 
-def test_a_block_waits_while_nobody_has_its_step_or_its_model() -> None:
+def test_a_block_waits_while_no_validator_has_its_step_or_its_model() -> None:
     ledger = Ledger()
     header = ledger.chain.grow()
     ledger.chain.steps.clear()

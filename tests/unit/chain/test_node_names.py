@@ -116,6 +116,7 @@ def test_a_process_names_its_trainers():
 def test_an_experiment_marks_all_trainers_of_a_process(monkeypatch):
     needed = {"genesis": "g", "ledgers": "l:1"}
     assert read_settings(ExplorerSettings, **needed).experiment == {}
+
     monkeypatch.setenv("FLOBC_EXPERIMENT", '{"slow-1": "20 times slower"}')
     names = {name.encode(): name for name in ("slow-1", "slow-1.3", "slow-1#2", "slow-10", "slow-2.1")}
     annotations = Annotations(names, experiment=read_settings(ExplorerSettings, **needed).experiment)
@@ -124,6 +125,7 @@ def test_an_experiment_marks_all_trainers_of_a_process(monkeypatch):
         "slow-1.3",
         "slow-1#2",
     ]
+
     for text in ("slow", '["slow"]', '{"slow": 1}'):
         monkeypatch.setenv("FLOBC_EXPERIMENT", text)
         with pytest.raises(UsageError, match="FLOBC_EXPERIMENT"):
@@ -135,9 +137,9 @@ def test_a_trainer_that_has_lost_its_key_says_once_what_it_is_called(caplog):
     chain = Chain(params=build_params(mode="invite"))
     secret = identity("invitation")
     monitors = []
-    for who in (identity("first volume"), identity("second volume")):
-        chain.join(who, chain.invite(secret, max_joins=2), secret, "pod-3")
-        monitors.append(Participation("pod-3", who.public_key, HealthIssues(SILENCE), scheduler=None))
+    for trainer in (identity("first volume"), identity("second volume")):
+        chain.join(trainer, chain.invite(secret, max_joins=2), secret, "pod-3")
+        monitors.append(Participation("pod-3", trainer.public_key, HealthIssues(SILENCE), scheduler=None))
 
     for monitor in monitors * 2:
         monitor.on_block(chain.state)

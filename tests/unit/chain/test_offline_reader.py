@@ -88,12 +88,14 @@ def test_a_log_without_its_beginning_is_read_from_the_stored_checkpoint(run: Pat
         keeper.take(step, offset)
     checkpoint = keeper.newest
     assert checkpoint is not None
+
     name = f"{get_topic_names(load_genesis(run))[0]}-0"
     (system / "kafka" / "data" / "log-start-offset-checkpoint").write_text(
         f"0\n1\n{name.removesuffix('-0')} 0 {checkpoint.offset}\n"
     )
     with pytest.raises(DataError, match="flobc up --dir"):
         open_chain(system)
+
     (system / CHECKPOINT).write_bytes(encode(checkpoint))
     reader = open_chain(system)
     assert (reader.first, reader.height) == (ROUNDS - 1, ROUNDS)

@@ -76,7 +76,7 @@ def test_a_store_is_rebuilt_from_the_rest_of_a_chain(root: Path) -> None:
 
 
 def test_invalid_a_forged_checkpoint_is_found(root: Path, tmp_path: Path) -> None:
-    """CHAIN-20: whoever deletes the beginning cannot put another state in its place."""
+    """CHAIN-20: a ledger that deletes the beginning cannot put another state in its place."""
     reader = PrunedReader(root, 3)
     assert reader.checkpoint is not None
     core = replace(reader.checkpoint.core, joins=reader.checkpoint.core.joins + 1)
@@ -94,4 +94,4 @@ def test_invalid_records_missing_after_the_checkpoint_are_found(root: Path) -> N
         report_or_error = verify_chain(reader, full=False).unlogged
     except VerificationError as error:
         report_or_error = error
-    assert report_or_error != (), "records are missing, and nobody says so"
+    assert report_or_error != (), "the missing records are not reported"

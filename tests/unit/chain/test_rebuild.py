@@ -144,22 +144,26 @@ def test_every_source_leads_to_the_identical_head(
     source = open_source(root, kind, tmp_path)
     seen: list[tuple[int, int]] = []
     report = rebuild(source, simulation.stores, lambda done, total: seen.append((done, total)))
+
     simulation.require_same(root)
     head = open_chain(root).block(ROUNDS)
     assert head is not None
     assert (report.height, report.written, report.found) == (ROUNDS, ROUNDS, 0)
     assert report.head == compute_header_digest(head.header)
+
     best = find_best(open_chain(root))
     assert simulation.index.get_best() == best
     assert simulation.models.has(best.block.header.model)  # CHAIN-35
+
     assert seen == sorted(seen)
     assert all(done <= total for done, total in seen)
+
     again = simulation.rebuild(open_rebuild_source(root))
     assert (again.head, again.written, again.found) == (report.head, 0, ROUNDS)
 
 
 @pytest.mark.slow
-def test_an_interrupted_rebuild_goes_on_where_it_was(root: Path) -> None:
+def test_an_interrupted_rebuild_resumes_where_it_stopped(root: Path) -> None:
     interrupted = 0
     for writes in range(100):
         simulation = Simulation(load_genesis(root))
@@ -170,6 +174,7 @@ def test_an_interrupted_rebuild_goes_on_where_it_was(root: Path) -> None:
             interrupted += 1
         else:
             break
+
         simulation.require_sound()
         before, simulation.left = simulation.blocks.height, None
         report = simulation.rebuild(open_rebuild_source(root))
@@ -251,7 +256,7 @@ def test_invalid_what_a_ledger_says_is_checked_before_it_is_written(
     assert simulation.blocks.height < 2
 
 
-def test_invalid_the_newest_model_must_be_had_and_can_be_brought_later(root: Path, simulation: Simulation) -> None:
+def test_invalid_the_newest_model_is_required_and_can_be_supplied_later(root: Path, simulation: Simulation) -> None:
     records = read_records(root)
     with pytest.raises(DataError, match=f"The source does not have the model .* of the newest block {ROUNDS}"):
         simulation.rebuild(KafkaLogReader("log", simulation.genesis, lambda: iter(records), lambda _: None))

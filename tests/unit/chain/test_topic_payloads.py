@@ -80,7 +80,7 @@ def test_what_is_half_there_or_was_never_sent_is_not_found(batch_size: int) -> N
     assert actual.get(compute_update_id(whole.header)) == whole
 
 
-def test_garbage_and_repeated_parts_are_passed_over(batch_size: int) -> None:
+def test_garbage_and_repeated_parts_are_skipped(batch_size: int) -> None:
     broker = MemoryBroker()
     topic = open_topic(broker)
     payload = build_payload(0)
@@ -143,7 +143,7 @@ def test_an_empty_topic_holds_nothing() -> None:
     assert TopicPayloads(lambda: open_topic(MemoryBroker())).get(bytes(32)) is None
 
 
-def test_invalid_a_topic_that_is_away_is_no_missing_payload() -> None:
+def test_invalid_an_unreachable_topic_is_not_a_missing_payload() -> None:
     broker = MemoryBroker()
     send(open_topic(broker), build_payload(0))
     broker.set_away(True)

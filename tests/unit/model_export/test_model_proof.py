@@ -48,8 +48,8 @@ def rewrite_manifest(folder, **changes):
 def test_the_command_accepts_only_the_expected_chain(genuine, capsys):
     chain = json.loads((genuine / "flobc.json").read_text())["chain"]
     assert main(["verify", str(genuine), "--chain-id", chain]) == 0
-    said = capsys.readouterr()
-    assert all(words in said.out for words in ("by size", "reconfigured", "no differential privacy", "README.md"))
+    output = capsys.readouterr()
+    assert all(words in output.out for words in ("by size", "reconfigured", "no differential privacy", "README.md"))
     assert main(["verify", str(genuine)]) == 0
     assert "Anyone can make a chain" in capsys.readouterr().err
     assert main(["verify", str(genuine), "--chain-id", "ab" * 32]) == 3
@@ -128,7 +128,8 @@ def test_invalid_place_of_a_full_model(folder, name):
 
 
 def test_an_adapters_digest_covers_the_revision_of_its_base(tmp_path):
-    (file := tmp_path / "adapter_config.json").write_text('{"revision": "a"}')
+    file = tmp_path / "adapter_config.json"
+    file.write_text('{"revision": "a"}')
     first = compute_file_digest(file)
     file.write_text('{"revision": "b"}')
     assert compute_file_digest(file) != first

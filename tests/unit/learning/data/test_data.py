@@ -240,6 +240,7 @@ def test_invalid_files(tmp_path):
 def test_split_writes_one_file_per_party_and_a_manifest(tmp_path):
     source = Examples(np.random.default_rng(0).random((50, 3)).astype(np.float32), np.arange(50) % 5)
     manifest = split_to_directory(source, tmp_path / "out", 4, parse_scheme("dirichlet:0.5"), 7)
+
     written = json.loads((tmp_path / "out" / MANIFEST_NAME).read_text())
     assert written["scheme"] == manifest.scheme == "dirichlet:0.5"
     assert written["source_digest"] == source.digest()
@@ -247,6 +248,7 @@ def test_split_writes_one_file_per_party_and_a_manifest(tmp_path):
     for party in written["parties"]:
         assert read_examples(tmp_path / "out" / party["file"]).digest() == party["digest"]
     assert sorted(path.name for path in tmp_path.iterdir()) == ["out"]
+
     again = split_to_directory(source, tmp_path / "again", 4, parse_scheme("dirichlet:0.5"), 7)
     assert again == manifest
     with pytest.raises(UsageError, match="exists already"):

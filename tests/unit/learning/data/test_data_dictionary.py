@@ -44,7 +44,7 @@ def write(name="own.csv", **columns):
 
 
 def among_ages(cell, count=30):
-    return [*[cell] * count, *AGES[count:]]
+    return [cell] * count + AGES[count:]
 
 
 def guess(table, **options):
@@ -136,15 +136,17 @@ def test_edits_reach_table_1_of_another_site():
     Path("draft.json").write_text(json.dumps(draft))
     with pytest.raises(DataError, match="no values for the category 'ward'"):
         propose(table, Path("draft.json"))
+
     flobc("data describe own.csv --schema draft.json --out edited.json")
     propose(table, Path("edited.json"))
+
     other = {"age": ["0.0", "> 89", 40, 60], "ward": [11], "flag": ["0.0", ".a"], "race_concept_id": [8501]}
     write("other.csv", **other, y=["yes", "no", "no", "lost", "UNK"])
-    figures = describe_site(TaskUri("other.csv", schema=str(SCHEMA)), Path(), 5)
-    counts = [{cell.name or cell.role: cell.count for cell in each.cells if cell.count} for each in figures.columns]
+    description = describe_site(TaskUri("other.csv", schema=str(SCHEMA)), Path(), 5)
+    counts = [{cell.name or cell.role: cell.count for cell in each.cells if cell.count} for each in description.columns]
     assert counts == [{"known": 135, "missing": 45}, {"11": 180}, {"0": 90, "missing": 90}, {"8501": 180}]
-    assert figures.columns[0].moments.mean == 64
-    assert [(cell.name, cell.count) for cell in figures.outcome.cells] == [("yes", 60), ("no", 120)]
+    assert description.columns[0].moments.mean == 64
+    assert [(cell.name, cell.count) for cell in description.outcome.cells] == [("yes", 60), ("no", 120)]
 
 
 def test_a_proposal_has_no_cell_of_a_single_person():
@@ -289,13 +291,16 @@ def test_survival_needs_no_code_from_the_run_to_the_prediction(capsys):
     page = Path("run/results.html").read_text()
     for text in ("The C-index was", "censored", "The event was “died”", "predictors were “age” (number).", "a Cox"):
         assert text in page
+
     flobc("model export run --out model")
     assert "relative hazard that y is died" in Path("model/README.md").read_text()
+
     capsys.readouterr()
     flobc("model evaluate model --data own.csv --json")
     (result,) = json.loads(capsys.readouterr().out)["sites"]
     assert result["examples"] == ROWS - 1
     assert result["concordance_index"] > 0.75
+
     Path("new.csv").write_text("age\n40\nUNK\n>89\n")
     flobc("model predict model new.csv --json")
     young, unknown, old = map(float, json.loads(capsys.readouterr().out)["predictions"])

@@ -87,31 +87,15 @@ def test_sites_get_a_warning_without_the_option_and_results_with_it(capsys):
     (warning,) = load().warnings
     assert "tell north, south apart" in warning
     assert "--partition-by folder" in warning
-    assert (
-        main(
-            [
-                "run",
-                "images",
-                "--partition-by",
-                "folder",
-                "--model",
-                "linear",
-                "--rounds",
-                "1",
-                "--validators",
-                "1",
-                "--dir",
-                "run",
-                "--json",
-            ]
-        )
-        == 0
-    )
-    shown = capsys.readouterr()
-    summary = json.loads(shown.out)
-    assert "--partition-by folder" not in shown.err
+
+    command = "run images --partition-by folder --model linear --rounds 1 --validators 1 --dir run --json"
+    assert main(command.split()) == 0
+    output = capsys.readouterr()
+    summary = json.loads(output.out)
+    assert "--partition-by folder" not in output.err
     assert len(summary["trust"]) == 2
     assert [(row["site"], row["examples"]) for row in summary["sites"]] == [("north", 4), ("south", 4)]
+
     assert main(["model", "evaluate", "run", "--data", "images", "--partition-by", "folder", "--json"]) == 0
     evaluated = json.loads(capsys.readouterr().out)
     assert [row["examples"] for row in evaluated["sites"]] == [40, 20, 20]

@@ -49,7 +49,7 @@ def examples(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("has_norm", [False, True])
 def test_training_and_scoring_equal_those_with_arrays(examples, has_norm):
-    task = TorchTask("stripes", lambda: build_model(*[nn.BatchNorm2d(2)] * has_norm), None, SETTINGS)
+    task = TorchTask("stripes", lambda: build_model(nn.BatchNorm2d(2)) if has_norm else build_model(), None, SETTINGS)
     lazy = pickle.loads(pickle.dumps(examples[np.arange(89, 0, -2)]))  # as a worker process gets its shard
     whole = read_all(examples)[np.arange(89, 0, -2)]
     vector = task.train(task.initial_vector(0), lazy, SETTINGS, seed=1).vector

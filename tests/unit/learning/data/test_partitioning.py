@@ -1,4 +1,4 @@
-"""Shards: every example goes to exactly one party, nobody goes without, one seed gives one division."""
+"""Shards: every example goes to exactly one party, no shard is empty, one seed gives one division."""
 
 import numpy as np
 import pytest
@@ -115,7 +115,7 @@ def test_invalid_labels_that_no_party_may_hold():
         assign_indices(np.arange(100) % 10, 2, ShardScheme("label", 2), 0)
 
 
-def test_shared_gives_everybody_everything():
+def test_shared_gives_every_party_all_examples():
     labels = np.arange(20) % 4
     shards = assign_indices(labels, 3, parse_scheme("shared"), seed=1)
     assert [list(shard) for shard in shards] == [list(range(20))] * 3

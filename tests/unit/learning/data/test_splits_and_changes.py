@@ -92,9 +92,9 @@ def test_a_table_that_looks_ordered_in_time_gets_a_warning(tmp_path, order, colu
 def test_a_run_prints_its_periods(tmp_path, capsys):
     options = ["--label=y", "--split-by=date", "--rounds=1", "--workers=1", "--dir", str(tmp_path / "run")]
     assert main(["run", "--data", str(write(tmp_path, date=DAYS)), *options]) == 0
-    said = capsys.readouterr().err
-    assert "test 40 rows, 2024-03-21 to 2024-04-09" in said
-    assert "split at random" not in said
+    output = capsys.readouterr().err
+    assert "test 40 rows, 2024-03-21 to 2024-04-09" in output
+    assert "split at random" not in output
 
 
 def test_changed_cells_are_counted(tmp_path):
@@ -108,7 +108,8 @@ def test_changed_cells_are_counted(tmp_path):
 
 def test_changed_images_are_counted(tmp_path):
     for number, (mode, size) in enumerate([("L", (8, 8))] * 7 + [("L", (8, 20)), ("I;16", (9, 9)), ("L", (9, 9))]):
-        (folder := tmp_path / "ab"[number % 2]).mkdir(exist_ok=True)
+        folder = tmp_path / "ab"[number % 2]
+        folder.mkdir(exist_ok=True)
         Image.new(mode, size).save(folder / f"{number}.png")
     expected = "changed images: 2 scaled down to 8x8 pixels, 1 cut or stretched to fit, 1 reduced to 8 bits"
     assert load_own(tmp_path, DataOptions()).notes[-1] == expected

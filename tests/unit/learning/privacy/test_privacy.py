@@ -232,13 +232,18 @@ def test_transformers_train_privately(name, has_adapter):
         ),
         "llama": lambda: transformers.LlamaForCausalLM(transformers.LlamaConfig(vocab_size=30, **SMALL)),
     }
+
     tokens = np.random.default_rng(0).integers(3, 30, (12, 8))
     mask = (np.arange(8) < 5 + np.arange(12)[:, None] % 4).astype(np.int64)
     labels = tokens[:, 0] % 2 if name == "bert" else np.where(mask, tokens, -100)
     examples = Examples({"input_ids": tokens, "attention_mask": mask}, labels)
+
     adapter = peft.LoraConfig(task_type="SEQ_CLS" if name == "bert" else "CAUSAL_LM") if has_adapter else None
-    task = build_hugging_face_task(name, builders[name], lambda _: Splits(*[examples] * 3), adapter=adapter)
+    task = build_hugging_face_task(
+        name, builders[name], lambda _: Splits(examples, examples, examples), adapter=adapter
+    )
     require_gradients(task)
+
     vector = task.initial_vector(1)
     found = np.concatenate(list(task.iterate_gradients(vector, examples[:4])))
     np.testing.assert_allclose(found, compute_reference(task, vector, examples[:4]), atol=1e-5)

@@ -1,6 +1,6 @@
 """An attacker tries to find out which canaries a trainer's data contains. It must not learn more than epsilon allows.
 
-**Source**: Steinke, Nasr and Jagielski 2023, "Privacy auditing with one (1) training run", theorem 3.1.
+This follows theorem 3.1 of Steinke, Nasr and Jagielski 2023, "Privacy auditing with one (1) training run".
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ def audit(noise: float) -> float:
         vector = train_privately(
             task, vector, build_examples(included), 1.0, Mechanism(1.0, noise), update.to_bytes(32, "big")
         )
+
     order = np.argsort(vector - start)
     actual = []
     for guesses in (CANARIES // 10, CANARIES * 9 // 10):  # the attacker guesses only where it is most certain

@@ -147,6 +147,7 @@ def test_common_tables_are_learnt_with_the_defaults(tmp_path, name, minimum):
 def test_the_encoding_sees_only_training_data(tmp_path):
     rows = [[number * 1.5, f"c{number % 3}", number % 2] for number in range(100)]
     before = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), DataOptions("y"))
+
     seen = {round(float(value), 3) for value in before.splits.train.features[:, 0]}
     scale = before.encoding["columns"][0]
     changed = 0
@@ -154,6 +155,7 @@ def test_the_encoding_sees_only_training_data(tmp_path):
         if round((row[0] - scale["mean"]) / scale["scale"], 3) not in seen:
             row[0], row[1], changed = 1e6 + 0.5, "new", changed + 1
     assert changed == 40
+
     after = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), DataOptions("y"))
     assert after.encoding == before.encoding
 
@@ -192,6 +194,7 @@ def test_parties_with_one_schema_have_the_same_model_and_others_do_not(tmp_path)
     )
     schema = load_own(tmp_path / "south.csv", DataOptions("y")).encoding
     (tmp_path / "schema.json").write_text(json.dumps(schema))
+
     source = DataSource(tmp_path)
     infos = {}
     for name in ("south.csv?label=y", "south.csv?schema=schema.json", "south.csv?label=y&schema=schema.json"):
@@ -199,6 +202,7 @@ def test_parties_with_one_schema_have_the_same_model_and_others_do_not(tmp_path)
         task.load(source)
         infos[name] = task.model_info()
     assert len(set(infos.values())) == 1
+
     write(tmp_path / "south.csv", ["c", "x", "y"], [["ba"[number % 2], number * 9, number % 2] for number in range(60)])
     own, shared = get_task("data:south.csv?label=y"), get_task("data:south.csv?schema=schema.json")
     for task in (own, shared):
@@ -247,6 +251,7 @@ def test_images_of_any_size_and_mode(tmp_path):
         picture = Image.fromarray((values * 257).astype(np.uint16)) if mode == "I;16" else picture.convert(mode)
         picture.save(folder / f"{number}.png")
     (tmp_path / "images" / "dark" / "notes.txt").write_text("no image")
+
     task = get_task("data:images")
     splits = task.load(DataSource(tmp_path))
     assert splits.train.features.shape == (18, 3, 24, 24)
@@ -254,6 +259,7 @@ def test_images_of_any_size_and_mode(tmp_path):
         assert np.array_equal(examples.features.mean(axis=(1, 2, 3)) > 0, examples.labels == 1)
     assert task.get_encoding()["classes"] == ["dark", "light"]
     assert get_task("data:images?size=16&model=linear").load(DataSource(tmp_path)).test.features.shape[2:] == (16, 16)
+
     (tmp_path / "images" / "dark" / "broken.png").write_bytes(b"no image")
     with pytest.raises(DataError, match=r"Cannot read the image .*broken\.png"):
         get_task("data:images").load(DataSource(tmp_path))
@@ -294,6 +300,7 @@ def test_parquet_and_saved_data_sets_are_tables(tmp_path):
     table = pa.table({"x": [None, *(number * 1.5 for number in range(59))], "y": [0, 1] * 30})
     table = table.replace_schema_metadata({"huggingface": json.dumps({"info": {"features": features}})})
     parquet.write_table(table, tmp_path / "own.parquet")
+
     for part in ("train", "test"):
         (tmp_path / "saved" / part).mkdir(parents=True)
         with pa.ipc.new_stream(str(tmp_path / "saved" / part / "data.arrow"), table.schema) as file:
@@ -301,6 +308,7 @@ def test_parquet_and_saved_data_sets_are_tables(tmp_path):
         state = {"_data_files": [{"filename": "data.arrow"}]}
         (tmp_path / "saved" / part / "state.json").write_text(json.dumps(state))
     (tmp_path / "saved" / "dataset_dict.json").write_text(json.dumps({"splits": ["train", "test"]}))
+
     for name, sizes in (("own.parquet", [36, 12, 12]), ("saved", [48, 12, 60])):
         actual = load_own(tmp_path / name, DataOptions("y"))
         assert actual.encoding["label"]["classes"] == ["no", "yes"]
@@ -318,6 +326,7 @@ def test_values_without_a_text_become_columns_of_numbers(tmp_path):
         "uneven": [[1], [1, 2], []],
     }
     parquet.write_table(pa.table(columns), tmp_path / "own.parquet")
+
     assert read_any_table(tmp_path / "own.parquet").columns == {
         "vector.0": ["1.0", "", "3.0"],
         "vector.1": ["2.0", "", "4.0"],

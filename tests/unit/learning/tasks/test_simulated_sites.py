@@ -26,7 +26,7 @@ def test_sizes_fall_and_no_site_is_empty():
     assert [len(set(groups)) for _, groups in list_parts(load("sites=9,size_skew=10"))] == [9] * 3
 
 
-def test_the_seed_changes_only_who_has_an_example():
+def test_the_seed_changes_only_the_site_of_an_example():
     first, second = load("sites=3", 1), load("sites=3", 2)
     assert first.train.digest() == second.train.digest()
     assert (first.groups != second.groups).any()
@@ -88,7 +88,7 @@ def test_a_repeated_test_example_is_counted_once():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mistake", "found"), [("none", None), ("units", True)])
-def test_an_experiment_measures_who_stands_out(mistake, found):
+def test_an_experiment_measures_which_site_stands_out(mistake, found):
     """A lower default limit for gradients would hide the other unit."""
     record = measure(f"run: {{task: 'digits:mistake={mistake}', rounds: 3}}", None, None, None)
     assert (record["warned"], record["mistake_found"], record["healthy_named"]) == (bool(found), found, False)

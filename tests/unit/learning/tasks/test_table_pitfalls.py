@@ -33,15 +33,15 @@ def write_schema(table, options):
 
 
 def test_each_person_is_in_one_part_and_each_part_has_the_rare_class(tmp_path):
-    table = write(tmp_path / "visits.csv", who=PERSON, height=PERSON / 7, later=NOISE, y=OUTCOME)
-    actual = load_own(table, DataOptions("y", group_by="who", drop=("later",)))
+    table = write(tmp_path / "visits.csv", visitor=PERSON, height=PERSON / 7, later=NOISE, y=OUTCOME)
+    actual = load_own(table, DataOptions("y", group_by="visitor", drop=("later",)))
     parts = (actual.splits.train, actual.splits.validation, actual.splits.test)
     assert [part.features.shape for part in parts] == [(180, 1), (60, 1), (60, 1)]
     heights = [set(part.features[:, 0].tolist()) for part in parts]
     assert [len(each) for each in heights] == [30, 10, 10]
     assert len(set.union(*heights)) == 50
     assert [int(part.labels.sum()) for part in parts] == [36, 12, 12]
-    assert "not learnt from: who (named by --group-by), later (named by --drop)" in actual.notes
+    assert "not learnt from: visitor (named by --group-by), later (named by --drop)" in actual.notes
     assert actual.warnings == ()
 
 
@@ -74,30 +74,30 @@ def test_parties_that_number_their_rows_alike_get_no_warning(tmp_path):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"group_by": "whoo"}, "no column 'whoo'.*did you mean 'who'"),
+        ({"group_by": "visitr"}, "no column 'visitr'.*did you mean 'visitor'"),
         ({"drop": ("x,z",)}, "no column 'z'.*--drop"),
         ({"drop": ("y",)}, "'y' of visits.csv is the label"),
         ({"group_by": "few"}, "'few' of visits.csv has 4 different values"),
         ({"group_by": "gap"}, "Line 4 of visits.csv has no value in column 'gap'"),
-        ({"drop": ("who, x", "few", "gap")}, r"no column to learn y from.*'x' \(named by --drop\)"),
+        ({"drop": ("visitor, x", "few", "gap")}, r"no column to learn y from.*'x' \(named by --drop\)"),
     ],
 )
 def test_invalid_columns_to_group_by_or_drop(tmp_path, options, message):
     gap = [1, 1, "", *PERSON[3:]]
-    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, few=PERSON % 4, gap=gap, y=OUTCOME)
+    table = write(tmp_path / "visits.csv", visitor=PERSON, x=NOISE, few=PERSON % 4, gap=gap, y=OUTCOME)
     with pytest.raises(DataError, match=message):
         load_own(table, DataOptions("y", **options))
 
 
 def test_invalid_person_in_the_given_training_and_test_files(tmp_path):
-    write(tmp_path / "train.csv", who=PERSON[:200], x=NOISE[:200], y=OUTCOME[:200])
-    write(tmp_path / "test.csv", who=PERSON[200:], x=NOISE[200:], y=OUTCOME[200:])
-    with pytest.raises(DataError, match=r"Line 200 of train\.csv has the who '33' in the train data, but the test"):
-        load_own(tmp_path, DataOptions("y", group_by="who"))
+    write(tmp_path / "train.csv", visitor=PERSON[:200], x=NOISE[:200], y=OUTCOME[:200])
+    write(tmp_path / "test.csv", visitor=PERSON[200:], x=NOISE[200:], y=OUTCOME[200:])
+    with pytest.raises(DataError, match=r"Line 200 of train\.csv has the visitor '33' in the train data, but the test"):
+        load_own(tmp_path, DataOptions("y", group_by="visitor"))
 
 
 def test_invalid_schema_that_learns_from_a_dropped_column(tmp_path):
-    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, y=OUTCOME)
+    table = write(tmp_path / "visits.csv", visitor=PERSON, x=NOISE, y=OUTCOME)
     with pytest.raises(DataError, match="learn from the column 'x', which --drop forbids"):
         load_own(table, DataOptions(schema=write_schema(table, DataOptions("y")), drop=("x",)))
 
@@ -114,10 +114,10 @@ def test_the_name_of_a_task_keeps_every_dropped_column():
 
 
 def test_a_split_gives_each_person_to_one_party(tmp_path):
-    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, y=OUTCOME)
-    options = ["--label", "y", "--group-by", "who", "--parties", "2", "--out", str(tmp_path / "out")]
+    table = write(tmp_path / "visits.csv", visitor=PERSON, x=NOISE, y=OUTCOME)
+    options = ["--label", "y", "--group-by", "visitor", "--parties", "2", "--out", str(tmp_path / "out")]
     assert main(["data", "split", str(table), *options]) == 0
-    first, second = (read_table(tmp_path / "out" / f"party-{number}.csv").columns["who"] for number in (1, 2))
+    first, second = (read_table(tmp_path / "out" / f"party-{number}.csv").columns["visitor"] for number in (1, 2))
     assert (len(first), len(second)) == (150, 150)
     assert not set(first) & set(second)
 
@@ -132,10 +132,10 @@ def test_a_run_warns_once_until_it_groups_by_the_id(tmp_path, capsys):
     assert run(table) == 0
     assert capsys.readouterr().err.count("warning: The column 'patient_id' of visits.csv looks like an id") == 1
     assert run(table, "--group-by", "patient_id", "--drop", "z") == 0
-    said = capsys.readouterr().err
-    assert "each patient_id is in one part: 30 in training, 10 in validation, 10 in the test" in said
-    assert "z (named by --drop)" in said
-    assert "looks like an id" not in said
+    output = capsys.readouterr().err
+    assert "each patient_id is in one part: 30 in training, 10 in validation, 10 in the test" in output
+    assert "z (named by --drop)" in output
+    assert "looks like an id" not in output
 
 
 def load_rare(tmp_path, options=""):
@@ -203,10 +203,12 @@ def test_a_private_run_on_a_table_finds_the_rarer_class_and_resumes_with_the_sam
     risk = np.take_along_axis(2 * rng.normal(size=(12, 3)), kinds, 1).sum(0) + rng.logistic(size=3_000)
     columns = {f"c{place}": np.array(["a", "b", "c"])[kind] for place, kind in enumerate(kinds)}
     columns["y"] = risk > np.quantile(risk, 0.75)
+
     public = write(tmp_path / "public.csv", **{name: cells[:300] for name, cells in columns.items()})
     table = write(tmp_path / "own.csv", **{name: cells[300:] for name, cells in columns.items()})
     schema = str(tmp_path / "schema.json")
     assert main(["data", "describe", str(public), "--label=y", "--out", schema]) == 0
+
     command = ["run", "--data", str(table), "--label=y", "--schema", schema, "--dp-epsilon=8"]
     for _ in range(2):
         capsys.readouterr()
@@ -310,28 +312,28 @@ def test_each_site_gets_its_own_results(tmp_path, capsys):
 
 @pytest.mark.parametrize("source", ["schema", "encoding"])
 def test_an_encoding_keeps_its_grouping(tmp_path, source):
-    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, y=OUTCOME)
-    grouped = DataOptions("y", group_by="who")
+    table = write(tmp_path / "visits.csv", visitor=PERSON, x=NOISE, y=OUTCOME)
+    grouped = DataOptions("y", group_by="visitor")
     first = load_own(table, grouped)
     known = DataOptions(**{source: write_schema(table, grouped) if source == "schema" else first.encoding})
     again = load_own(table, known)
     assert (again.splits.test.digest(), again.notes, again.warnings) == (first.splits.test.digest(), first.notes, ())
     lacking = load_own(write(tmp_path / "other.csv", x=NOISE, y=OUTCOME), known)
-    assert "--group-by 'who', but other.csv has no such column" in lacking.warnings[0]
+    assert "--group-by 'visitor', but other.csv has no such column" in lacking.warnings[0]
     assert "--group-by" not in " ".join(lacking.notes)
 
 
 def test_texts_among_the_numbers_of_a_label_are_named_with_their_line(tmp_path):
-    def load(*labels):
-        return load_own(write(tmp_path / "stays.csv", x=NOISE, y=labels), DataOptions("y"))
+    def load(texts, numbers):
+        return load_own(write(tmp_path / "stays.csv", x=NOISE, y=[*texts, *numbers]), DataOptions("y"))
 
     with pytest.raises(DataError, match=r"Line 3 of stays\.csv has the y '30\+', where nearly all"):
-        load("-", "30+", *PERSON[2:] % 30)
+        load(["-", "30+"], PERSON[2:] % 30)
     with pytest.raises(DataError, match=r"Line 2 of stays\.csv has the y '30\+', so each number"):
-        load(*["30+"] * 60, *PERSON[60:] % 30)
+        load(["30+"] * 60, PERSON[60:] % 30)
     with pytest.raises(DataError, match=r"Line 3 of stays\.csv has '>30' in column 'y'; does it count as 30"):
-        load("-", ">30", *PERSON[2:] % 30)
-    assert load(*["other"] * 10, *PERSON[10:] % 5).warnings == ()
+        load(["-", ">30"], PERSON[2:] % 30)
+    assert load(["other"] * 10, PERSON[10:] % 5).warnings == ()
 
 
 def test_endings_of_files_may_have_capitals(tmp_path):

@@ -181,6 +181,7 @@ def test_a_rule_gets_discounted_rows_in_the_order_of_their_keys() -> None:
     body = replace(body, decisions=tuple(replace(item, trainer=key, weight=weight) for item, key, weight in given))
     params = ChainParams(aggregation=AggregationParams(rule=name))
     plugin = PluginAggregator(PluginRound(params, body, state.head.header, np.ones(3, np.float32), {}.__getitem__))
+
     updates = np.array([[8, 8, 1], [1, 2, 1], [3, 4, 100], [9, 9, 9]], np.float32)
     result = apply_rule(
         RuleSpec(name, plugin=plugin),
@@ -191,6 +192,7 @@ def test_a_rule_gets_discounted_rows_in_the_order_of_their_keys() -> None:
         norms=[1] * 4,
         layout=Layout(2, 3, 3),
     )
+
     with np.load("given.npz") as given:
         assert given["arr_0"].tolist() == [[3, 4, 1], [4, 4, 0.5], [1, 2, 1]]
         assert given["arr_1"].tolist() == [0.25, 0.5, 0.25]
@@ -436,9 +438,11 @@ def test_installed_packages_give_short_names(folder: Path, capsys: pytest.Captur
     )
     Path("mine.py").rename(site / "mine.py")
     sys.path.append(str(site))
+
     assert main(["list", "rules", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["installed"] == {"low": "mine:lowest"}
     assert not Path("imported").exists()
+
     assert vars(parse_attack("constant:value=2@0.5").attack) == {"value": 2.0}
     result = flobc.run(**RUN, aggregator="low:factor=0.5", directory="run")
     assert result.state.params.aggregation.rule.startswith("mine:lowest:factor=0.5#")
@@ -482,25 +486,16 @@ def test_the_check_finds_what_makes_validators_disagree(kind: str, body: str, pr
 
 @pytest.mark.slow
 def test_the_check_finds_that_a_matrix_product_depends_on_the_processor(capsys: pytest.CaptureFixture[str]) -> None:
-    assert (
-        main(["check-rule", write_rule("return context.weights.astype(np.float32) @ context.vectors"), "--json"]) == 4
-    )
+    rule = write_rule("return context.weights.astype(np.float32) @ context.vectors")
+    assert main(["check-rule", rule, "--json"]) == 4
     assert "older processor" in json.loads(capsys.readouterr().out)["problems"]
 
 
 @pytest.mark.slow
 def test_the_check_accepts_a_rule_that_waits_for_more_updates(capsys: pytest.CaptureFixture[str]) -> None:
     """AGG-36."""
-    assert (
-        main(
-            [
-                "check-rule",
-                write_rule("return context.vectors.max(axis=0) if len(context.vectors) > 8 else None"),
-                "--json",
-            ]
-        )
-        == 0
-    )
+    rule = write_rule("return context.vectors.max(axis=0) if len(context.vectors) > 8 else None")
+    assert main(["check-rule", rule, "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["problems"] == {}
 
 

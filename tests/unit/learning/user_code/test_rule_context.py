@@ -130,10 +130,10 @@ def test_each_validator_scores_with_its_own_data_and_the_median_counts():
     def score(context):
         return [update.trainer[0] + float(context.examples.features.mean()) for update in context.updates]
 
-    def keep(context):
+    def remember(context):
         context.state |= {update.trainer: (update.score, update.scores) for update in context.updates}
 
-    result = run(scoring=score, aggregator=keep, validators=4)
+    result = run(scoring=score, aggregator=remember, validators=4)
     assert len(result.rule_states["aggregator"]) == 4
     for key, (agreed, scores) in result.rule_states["aggregator"].items():
         assert len(set(scores.values())) == 4
@@ -189,17 +189,17 @@ def test_no_loss_leaves_a_trainer_unless_the_chain_asks():
         run(aggregator=run_cell(), publish_loss=True, dp_epsilon=1)
 
 
-def test_a_policy_gets_no_update_that_nobody_scored():
+def test_a_policy_gets_no_unscored_update():
     """TRUST-24, SYNC-20: trainers publish several updates while the round waits for its deadline."""
 
     def wait(context):
         context.state.setdefault("rounds", []).append(context.round)
 
-    def keep(context):
+    def remember(context):
         context.state["scores"] = [update.score for update in context.updates]
         return {}
 
-    result = run(sync=wait, scoring=lambda context: [7] * len(context.updates), trust=keep)
+    result = run(sync=wait, scoring=lambda context: [7] * len(context.updates), trust=remember)
     assert len(result.state.head.body.decisions) > 4
     assert result.rule_states["trust"] == {"scores": [7] * 4}
     assert result.rule_states["sync"] == {"rounds": [1, 2, 3]}
@@ -246,7 +246,7 @@ def test_accomplices_from_a_notebook_see_the_senders_and_all_count(monkeypatch):
         ({"scenario": {"attacks": {"validators": ["collusion@0.25"]}}}, "had no effect"),
     ],
 )
-def test_a_run_says_what_it_did_otherwise(options, sentence):
+def test_a_run_says_how_it_deviated_from_its_settings(options, sentence):
     assert sentence in " ".join(run(preset="fedavg", rounds=1, **options).deviations)
 
 
