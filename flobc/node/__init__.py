@@ -1,1 +1,1 @@
-"""What a trainer, a validator and a ledger do. It knows disks, networks and clocks only through the ports."""
+"""What a trainer and a validator do. It knows disks, networks and clocks only through the ports."""

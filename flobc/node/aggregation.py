@@ -26,10 +26,7 @@ from flobc.learning.task_api.task import Vector
 from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_masked
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.plugin_calls import PluginAggregator, PluginRound
-from flobc.node.round_results import (
-    WeightedUpdate,
-    build_rule_spec,
-)
+from flobc.node.round_results import WeightedUpdate, build_rule_spec
 from flobc.numerics.aggregation.rules import RuleResult, apply_rule, is_sum
 from flobc.numerics.aggregation.weighted_mean import PartialSums, mean_of_sums
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
@@ -70,9 +67,10 @@ class CheckedPayload:
 class Aggregated:
     """What a round's updates make from the parent model.
 
-    - ``result``: what a ready and a block say about it.
-    - ``vectors``: the next model, the moments, the residual and the pages of a plug-in (float32[D] each) by digest.
-    - ``step``: the encoded step from the parent to the next model.
+    Attributes:
+        result: What a ready and a block say about it.
+        vectors: The next model, the moments, the residual and the pages of a plug-in (float32[D] each), by digest.
+        step: The encoded step from the parent to the next model.
     """
 
     result: RoundResult
@@ -88,9 +86,12 @@ class Aggregated:
 class Sources(NamedTuple):
     """Where aggregation gets its large inputs, each only when it is needed.
 
-    ``read`` returns the readable chunks of an update, given its id and header. ``load`` returns a moment or a residual
-    (float32[D]), given its digest. ``unmasking`` is the round's, if its updates are masked. With ``partial``, workers
-    have added the updates already, and none is read. A plug-in needs ``round``: the body, and the parent's header.
+    Attributes:
+        read: Returns the readable chunks of an update, given its id and header.
+        load: Returns a moment or a residual (float32[D]), given its digest.
+        unmasking: The round's seeds and ranges, if its updates are masked.
+        partial: The sums of workers that have added the updates already. No update is read then.
+        round: The round's body and the parent's header, which only a plug-in needs.
     """
 
     read: ReadUpdate
@@ -110,15 +111,22 @@ class Summand(NamedTuple):
 
 def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
     """Return the chain's server optimiser. Each number is the float64 that is nearest to its decimal (AGG-40)."""
-    numbers = (params.learning_rate, params.momentum, params.beta2, params.tau)
-    rate, momentum, beta2, tau = (number / PICO for number in numbers)
-    return OptimizerSpec(params.name, rate, momentum, beta2, tau, params.formula)
+    return OptimizerSpec(
+        params.name,
+        params.learning_rate / PICO,
+        params.momentum / PICO,
+        params.beta2 / PICO,
+        params.tau / PICO,
+        params.formula,
+    )
 
 
 class UpdateEngine:
     """Decodes and aggregates the updates of one chain. It has no state except its arguments, so it is thread-safe.
 
-    ``reader`` decrypts payloads. By default, only open payloads can be checked.
+    Args:
+        genesis: The chain, which fixes the model's layout, the codec and the size of chunks.
+        reader: Decrypts payloads. By default, only open payloads can be checked.
     """
 
     def __init__(self, genesis: Genesis, reader: PayloadReader | None = None) -> None:
@@ -134,58 +142,76 @@ class UpdateEngine:
         return self._reader.read(payload, recipients)
 
     def check(self, header: UpdateHeader, base: Vector | None, read: Callable[[], Sequence[bytes]]) -> CheckedPayload:
-        """Return the candidate of an update from the model ``base``, or the update's objective fault (ROUND-8).
+        """Decode an update, and return its candidate or its objective fault (ROUND-8).
 
-        Without ``base``, there is no candidate. ``read`` returns the update's readable chunks, or raises PayloadFault.
-
-        **Shapes**: ``base`` and candidate (D,).
+        Args:
+            header: The update's signed header, whose norm must be that of the payload.
+            base: The model from which the update starts, of shape (D,). Without it, there is no candidate.
+            read: Returns the update's readable chunks, or raises PayloadFault.
         """
         try:
             if self._masked is not None:
                 validate_masked(self._masked, read(), header.trainer)
                 return CheckedPayload(None, Fault.NONE)
+
             if base is None:
-                result = CheckedPayload(None, Fault.NONE)
+                candidate = None
                 norm = compute_norm(decode_chunks(read(), *self._coding, NO_SUM))
             else:
                 base_model = BaseModel(base, find_probe_shift(self.genesis, header.norm))
                 decoded = decode_update(read(), *self._coding, base_model)
-                result = CheckedPayload(decoded.update, Fault.NONE)
+                candidate = decoded.update
                 norm = decoded.norm
         except PayloadFault as error:
             return CheckedPayload(None, Fault[error.code.upper()])
-        return result if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
+
+        if norm != header.norm:
+            return CheckedPayload(None, Fault.NORM_MISMATCH)
+        return CheckedPayload(candidate, Fault.NONE)
 
     def multiply(
         self,
         headers: Sequence[UpdateHeader],
         read: ReadUpdate,
         directions: Sequence[Vector],
-        recall: RecallEntries,
-        recall_rows: RecallRows,
+        recall_entries: RecallEntries = lambda _index, decode: decode(),
+        recall_rows: RecallRows = lambda _index, _first, decode: decode(),
     ) -> Float64s:
         """Return the dot product of each accepted update with each direction. This is not exact; it serves scoring.
 
-        No update is decoded as a whole. **Shapes**: each direction has the trained parameters; the result is (updates,
-        directions). **Raises** LocalProtocolError if a payload is faulty.
+        No update is decoded as a whole.
+
+        Args:
+            headers: The updates.
+            read: Returns the readable chunks of one of them.
+            directions: Vectors with one number for each trained parameter.
+            recall_entries: A cache for the decoded entries of sparse updates. By default, nothing is cached.
+            recall_rows: The same for blocks of dense updates.
+
+        Returns:
+            The products, of shape (updates, directions).
+
+        Raises:
+            LocalProtocolError: If a payload is faulty.
         """
         directions = [checked(direction, np.float32, self.layout.trained, "direction") for direction in directions]
         products = np.zeros((len(headers), len(directions)))
-        size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
         positions = range(len(headers))
-        try:
+        block_size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
+
+        with _requiring_no_fault():
             source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding, caches=False)
             for index, (start, stop) in enumerate(source.parts):
-                entries = recall(index, partial(source.read_entries, index, positions))
-                if entries is not None:
+                entries = recall_entries(index, partial(source.read_entries, index, positions))
+                if entries is not None:  # a sparse chunk
                     products += np.column_stack([entries.multiply(direction) for direction in directions])
                     continue
+
                 parts = [direction[start:stop] for direction in directions]
-                for first in positions[::size]:
-                    rows = recall_rows(index, first, partial(source.read, index, positions[first : first + size]))
-                    products[first : first + size] += [[row[: len(part)].dot(part) for part in parts] for row in rows]
-        except PayloadFault as fault:
-            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
+                for first in positions[::block_size]:
+                    block = slice(first, first + block_size)
+                    rows = recall_rows(index, first, partial(source.read, index, positions[block]))
+                    products[block] += [[row[: len(part)].dot(part) for part in parts] for row in rows]
         return products
 
     def aggregate(
@@ -196,47 +222,74 @@ class UpdateEngine:
         state: OptimizerState | None,
         sources: Sources,
     ) -> Aggregated:
-        """Return the result of applying one or more updates to ``parent`` (AGG). No argument is changed.
+        """Apply a round's updates to its parent model (AGG). No argument is changed.
 
-        The server optimiser continues from ``state``. If that is None, the target is the plain aggregate, and the next
-        state is the one before the first step (AGG-45).
+        Args:
+            params: The round's params, which name the aggregation rule and the server optimiser.
+            inputs: One or more updates with their weights, in the order of the log.
+            parent: The model of the block before the round, of shape (D,).
+            state: The state from which the server optimiser continues. If it is None, the target is the plain
+                aggregate, and the next state is the one before the first step (AGG-45).
+            sources: Where to read the updates, the moments and the residual.
 
-        **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
+        Returns:
+            The round's result, with the vectors and the step whose digests it has.
+
+        Raises:
+            LocalProtocolError: If the payload of an update is faulty.
         """
         rule = build_rule_spec(params.aggregation, len(inputs))
         plugin = None
         if rule.name not in RULES and sources.round is not None:
-            plugin = PluginAggregator(PluginRound(params, *sources.round, parent, sources.load))
+            body, parent_header = sources.round
+            plugin = PluginAggregator(PluginRound(params, body, parent_header, parent, sources.load))
             rule = replace(rule, plugin=plugin)
-        if sources.partial is not None:
-            plain = RuleResult(mean_of_sums(parent, sources.partial, self.layout), _mix(rule, inputs).get_shares())
-        elif self._masked is None:
-            plain = self._apply_rule(rule, inputs, parent, sources.read)
-        else:
-            plain = _add_masked(self._masked, rule, inputs, parent, sources)
+
+        plain = self._combine(rule, inputs, parent, sources)
         target = plain.model
+
         # No variable holds an old moment or residual, so that each is freed before the next one is loaded.
         moments = Moments()
         if state is not None:
             optimizer = build_optimizer(params.optimizer)
             moments = apply_optimizer(optimizer, parent, target, _load_moments(state, sources), self.layout)
+
+        # The next model is the parent plus the encoded step, because that is all that other nodes receive.
         step, residual = self.steps.encode(target, parent, _load_residual(state, sources))
-        vectors = [self.steps.apply(parent, step, target), *moments.vectors]
-        if residual is not None and state is not None:
-            vectors.append(residual)
-        digests = [self.compute_digest(vector) for vector in vectors]
-        pages = [(self.compute_digest(page), page) for page in (() if plugin is None else plugin.pages)]
-        count = 1 + len(moments.vectors)
+        model = self.steps.apply(parent, step, target)
+
+        vectors: dict[bytes, Vector] = {}
+
+        def add(vector: Vector) -> bytes:
+            digest = self.compute_digest(vector)
+            vectors[digest] = vector
+            return digest
+
+        page_digests = () if plugin is None else tuple(map(add, plugin.pages))
+        model_digest = add(model)
+        moment_digests = tuple(map(add, moments.vectors))
+        residual_digest = None if residual is None or state is None else add(residual)
+
         result = RoundResult(
-            digests[0],
-            OptimizerState(moments.steps, tuple(digests[1:count]), *digests[count:]),
-            plain.shares.rule_used,
-            plain.shares.values,
-            tuple(Treatment[name.upper()] for name in plain.shares.treatments),
-            compute_step_digest(step),
-            tuple(digest for digest, _ in pages),
+            model=model_digest,
+            optimizer=OptimizerState(moments.steps, moment_digests, residual_digest),
+            rule=plain.shares.rule_used,
+            shares=plain.shares.values,
+            treatments=tuple(Treatment[name.upper()] for name in plain.shares.treatments),
+            model_step=compute_step_digest(step),
+            rule_state=page_digests,
         )
-        return Aggregated(result, dict(pages) | dict(zip(digests, vectors, strict=True)), step)
+        return Aggregated(result, vectors, step)
+
+    def _combine(
+        self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, sources: Sources
+    ) -> RuleResult:
+        """Return the plain aggregate: the model that the rule makes before the server optimiser."""
+        if sources.partial is not None:
+            return RuleResult(mean_of_sums(parent, sources.partial, self.layout), _mix(rule, inputs).get_shares())
+        if self._masked is not None:
+            return _add_masked(self._masked, rule, inputs, parent, sources)
+        return self._apply_rule(rule, inputs, parent, sources.read)
 
     def list_summands(self, params: ChainParams, inputs: Sequence[WeightedUpdate]) -> list[Summand]:
         """Return the terms of a round's aggregate, or none if it is not a sum that workers can divide among them."""
@@ -253,23 +306,26 @@ class UpdateEngine:
 
     @contextmanager
     def reading_rows(self, summands: Sequence[Summand], read: ReadUpdate) -> Iterator[UpdateRows]:
-        """Context manager: yield one or more accepted updates as rows. **Raises** LocalProtocolError for a fault."""
+        """Yield one or more accepted updates as rows.
+
+        Raises:
+            LocalProtocolError: If a payload is faulty, or its norm is not that in its header.
+        """
         headers, weights, discounts = zip(*summands, strict=True)
         with self._reading(headers, read) as source:
             yield tabulate(source, weights, discounts, self.layout)
 
     @contextmanager
     def _reading(self, headers: Sequence[UpdateHeader], read: ReadUpdate) -> Iterator[EncodedSource]:
-        """Context manager: yield accepted updates, and afterwards check their norms. **Raises** LocalProtocolError."""
-        is_sound = False
-        try:
+        """Yield accepted updates, and afterwards check their norms."""
+        are_norms_true = False
+        with _requiring_no_fault():
             source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding)
             with suppress(ValueError):  # a false norm can make a rule's integers overflow
                 yield source
-                is_sound = all(source.compute_norm(at) == header.norm for at, header in enumerate(headers))
-        except PayloadFault as fault:
-            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
-        if not is_sound:
+                are_norms_true = all(source.compute_norm(at) == header.norm for at, header in enumerate(headers))
+
+        if not are_norms_true:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
 
     def _apply_rule(
@@ -293,6 +349,15 @@ class UpdateEngine:
         return compute_model_digest(model, self.genesis.model.chunk_size)
 
 
+@contextmanager
+def _requiring_no_fault() -> Iterator[None]:
+    """Turn a payload's fault into an error of this node, because a quorum has accepted the payload."""
+    try:
+        yield
+    except PayloadFault as fault:
+        raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
+
+
 def _mix(rule: RuleSpec, inputs: Sequence[WeightedUpdate]) -> Mixture:
     _, headers, weights, discounts, clips = zip(*inputs, strict=True)
     return mix_by_norms(rule, weights, discounts, [header.norm for header in headers], clips)
@@ -305,11 +370,10 @@ def _add_masked(
     unmasking = sources.unmasking
     if unmasking is None or not unmasking.divisor or len(unmasking.exponents) != len(coding.ends):
         raise LocalProtocolError("MASK-11", "the seeds and ranges that open the sum", "none that fit the model")
+
     payloads = [sources.read(item.update, item.header) for item in inputs]
-    try:
+    with _requiring_no_fault():
         model = apply_masked_sum(coding, parent, payloads, unmasking, inputs[0].clip)
-    except PayloadFault as fault:
-        raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
     return RuleResult(model, _mix(rule, inputs).get_shares())
 
 

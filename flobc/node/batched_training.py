@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.task import TrainSettings, Vector
@@ -24,16 +24,27 @@ AddTraining = Callable[[Training, Finish[Any], Callable[[Any], None]], None]
 
 
 def train_batch(engine: LearningEngine, trainings: Sequence[Training], finishes: Sequence[Finish[R]]) -> list[R | None]:
-    """Run several trainings and return the result of each ``finish``.
+    """Run several trainings together, on the calling thread.
 
-    All trainings must have the same model and the same settings. If the model is no longer stored, all results are
-    None.
+    Args:
+        engine: Has the task and the certified model.
+        trainings: One or more trainings with the same model and the same settings.
+        finishes: For each training, the function that turns its trained update into a result.
+
+    Returns:
+        The result of each ``finish``. If the model is no longer stored, all results are None.
     """
     try:
         base, updates = engine.train_updates(trainings[0].model, trainings)
     except NotFoundError:  # the chain has newer blocks, and this model was deleted
         return [None] * len(trainings)
     return [finish(base, trained) for finish, trained in zip(finishes, updates, strict=True)]
+
+
+class _Waiting(NamedTuple):
+    training: Training
+    finish: Finish[Any]
+    done: Callable[[Any], None]
 
 
 class BatchedTraining:
@@ -45,28 +56,31 @@ class BatchedTraining:
     def __init__(self, engine: LearningEngine, scheduler: Scheduler) -> None:
         self._engine = engine
         self._scheduler = scheduler
-        self._waiting: list[tuple[Training, Finish[Any], Callable[[Any], None]]] = []
+        self._waiting: list[_Waiting] = []
 
     def add(self, training: Training, finish: Finish[R], done: Callable[[R | None], None]) -> None:
         """Add a training to the next batch.
 
-        ``finish`` runs on the worker and turns the trained update into a result. ``done`` gets this result on the loop,
-        or None if the model is no longer stored.
+        Args:
+            training: One trainer's model, shard and settings.
+            finish: Turns the trained update into a result. It runs on the worker.
+            done: Gets this result on the loop, or None if the model is no longer stored.
         """
-        self._waiting.append((training, finish, done))
+        self._waiting.append(_Waiting(training, finish, done))
 
     def start(self) -> None:
         """Submit everything added since the last call. Trainings with the same model and settings form one job."""
-        groups: dict[tuple[bytes, TrainSettings], list[tuple[Training, Finish[Any], Callable[[Any], None]]]] = {}
+        batches: dict[tuple[bytes, TrainSettings], list[_Waiting]] = {}
         for item in self._waiting:
-            groups.setdefault((item[0].model, item[0].settings), []).append(item)
+            batches.setdefault((item.training.model, item.training.settings), []).append(item)
         self._waiting = []
-        for group in groups.values():
-            trainings, finishes, dones = zip(*group, strict=True)
+
+        for batch in batches.values():
+            trainings, finishes, callbacks = zip(*batch, strict=True)
             work = partial(train_batch, self._engine, trainings, finishes)
-            self._scheduler.submit("train", work, 0, partial(_hand_out, dones))
+            self._scheduler.submit("train", work, 0, partial(_deliver, callbacks))
 
 
-def _hand_out(dones: Sequence[Callable[[Any], None]], results: Sequence[Any]) -> None:
-    for done, result in zip(dones, results, strict=True):
+def _deliver(callbacks: Sequence[Callable[[Any], None]], results: Sequence[Any]) -> None:
+    for done, result in zip(callbacks, results, strict=True):
         done(result)

@@ -51,9 +51,14 @@ class Follower:
 
 @dataclass(frozen=True)
 class Environment:
-    """What a node gets from its driver: a copy of the chain's state, a clock, and the virtual durations of its work.
+    """What a node gets from its driver, which is a service or a simulation.
 
-    The node's masking key follows from ``entropy`` (MASK-2). Only simulations choose it, so that they can be repeated.
+    Attributes:
+        follower: The node's copy of the chain's state.
+        clock: Runs its jobs and timers.
+        durations: How long each kind of work takes on a virtual clock.
+        entropy: The node's masking key follows from it (MASK-2). Only simulations choose it, so that they can be
+            repeated.
     """
 
     follower: Follower

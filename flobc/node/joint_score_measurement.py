@@ -48,7 +48,10 @@ logger = logging.getLogger(__name__)
 class References:
     """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept.
 
-    ``evaluated`` is the part of the shard on which the validator measures losses.
+    Args:
+        engine: Has the task, and holds the results between their uses.
+        shard: The validator's examples, on which it trains.
+        evaluated: The part of the shard on which it measures losses.
     """
 
     def __init__(self, engine: LearningEngine, shard: Examples, evaluated: Examples) -> None:
@@ -56,14 +59,22 @@ class References:
         self._shard = shard
         self._evaluated = evaluated
         self._budget = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
+
         self._needs_all_steps = False
         self._known: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
     def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
-        """Return the direction in which training moves the model of a block: of length 1, or zeros if there is none.
+        """Return the direction in which training moves the model of a block.
 
-        ``training`` has the settings in force. **Shapes**: ``model`` (D,); the result has only the trained parameters.
+        Args:
+            digest: The model's digest.
+            model: Its values, of shape (D,).
+            height: The height of its block, which selects the learning rate.
+            training: The encoded training settings in force.
+
+        Returns:
+            A vector of length 1 over the trained parameters, or zeros if the training gives no direction.
         """
         key = digest + height.to_bytes(8)
         train = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
@@ -75,75 +86,88 @@ class References:
         A network whose trained parameters are all 0 ignores its input. Only the running statistics of ``parent``, of
         shape (D,), are kept. If the task gives no finite loss for it, the first ``parent_loss`` takes its place.
         """
-        if self._constant_loss is None:
-            constant = parent.copy()
-            constant[: self._engine.coding.layout.trained] = 0
-            try:
-                with np.errstate(all="ignore"):  # a task may divide by a norm
-                    loss = evaluate_many(self._engine.task, [constant], self._evaluated)[0].loss
-            except (TransientError, WorkerDied):
-                raise
-            except Exception:  # a user's task may raise anything for such a model
-                loss = math.nan
-            if not math.isfinite(loss):
-                logger.warning(
-                    "The task gives no finite loss for a model whose parameters are all 0, so a validator measures "
-                    "progress from the first model that it sees."
-                )
-                loss = parent_loss
-            self._constant_loss = loss
-        return self._constant_loss
+        if self._constant_loss is not None:
+            return self._constant_loss
+
+        constant = parent.copy()
+        constant[: self._engine.coding.layout.trained] = 0
+        try:
+            with np.errstate(all="ignore"):  # a task may divide by a norm
+                loss = evaluate_many(self._engine.task, [constant], self._evaluated)[0].loss
+        except (TransientError, WorkerDied):
+            raise
+        except Exception:  # a user's task may raise anything for such a model
+            loss = math.nan
+
+        if not math.isfinite(loss):
+            logger.warning(
+                "The task gives no finite loss for a model whose parameters are all 0, so a validator measures "
+                "progress from the first model that it sees."
+            )
+            loss = parent_loss
+
+        self._constant_loss = loss
+        return loss
 
     def _train(self, model: Vector, height: int, training: str, seed: int) -> Vector:
-        engine = self._engine
-        trained = engine.coding.layout.trained
+        """Return the direction of ``get_direction``, without its cache."""
+        task = self._engine.task
+
         # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
-        is_private = engine.genesis.params.privacy.noise
-        settings = engine.task.default_settings if is_private else decode_train_settings(training)
-        settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
-        whole_round = settings
-        if has_capability(engine.task, ProcessTask) and settings.steps:
+        is_private = self._engine.genesis.params.privacy.noise
+        whole_round = task.default_settings if is_private else decode_train_settings(training)
+        whole_round = replace(whole_round.at_round(height), round=0)  # no task needs to know the round for this
+
+        settings = whole_round
+        if has_capability(task, ProcessTask) and settings.steps:
             settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
+
         try:
-            if self._budget is not None:
-                sample = sample_evenly(self._shard, min(self._budget, REFERENCE_EXAMPLES), seed)
-                return self._train_once(model, sample, settings, seed)
-            direction = _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
-            if settings != whole_round and not direction.any():  # a script's warm-up may begin at the rate 0
-                return _normalize(train_briefly(engine.task, model, self._shard, whole_round, seed)[:trained])
-            if settings.optimizer == "sgd" or _has_own_loop(engine.task):
-                return direction
-            # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
-            # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-            plain = _to_plain_sgd(settings)
-            direction += _normalize(train_briefly(engine.task, model, self._shard, plain, seed)[:trained])
+            if self._budget is None:
+                return self._train_on_shard(model, settings, whole_round, seed)
+            sample = sample_evenly(self._shard, min(self._budget, REFERENCE_EXAMPLES), seed)
+            return self._train_once(model, sample, settings, seed)
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round continues
             logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
-            return np.zeros(trained, np.float32)
+            return np.zeros(self._engine.coding.layout.trained, np.float32)
+
+    def _train_on_shard(self, model: Vector, settings: TrainSettings, whole_round: TrainSettings, seed: int) -> Vector:
+        """Return the direction from one training, or from two with Adam. ``settings`` may have fewer steps."""
+        direction = self._compute_direction(model, self._shard, settings, seed)
+        if settings != whole_round and not direction.any():  # a script's warm-up may begin at the rate 0
+            return self._compute_direction(model, self._shard, whole_round, seed)
+        if settings.optimizer == "sgd" or _has_own_loop(self._engine.task):
+            return direction
+
+        # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
+        # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
+        direction += self._compute_direction(model, self._shard, _to_plain_sgd(settings), seed)
         return _normalize(direction)
 
     def _train_once(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:
         """Return the direction from a single pass over ``sample``."""
-        task = self._engine.task
+        if _has_own_loop(self._engine.task):
+            return self._run_own_loop(model, sample, settings, seed)
+        if settings.optimizer == "sgd":
+            return self._compute_direction(model, sample, settings, seed)
 
-        def train(chosen: TrainSettings) -> Vector:
-            return _normalize(train_briefly(task, model, sample, chosen, seed)[: self._engine.coding.layout.trained])
+        # Adam's first step is the sign of the gradient, so one pass gives both parts of the direction.
+        direction = self._compute_direction(model, sample, _to_plain_sgd(settings), seed)
+        direction += _normalize(np.sign(direction))
+        return _normalize(direction)
 
-        if not _has_own_loop(task):
-            if settings.optimizer == "sgd":
-                return train(settings)
-            direction = train(_to_plain_sgd(settings))
-            # Adam's first step is the sign of the gradient, so one pass gives both parts of the direction.
-            signs = _normalize(np.sign(direction))
-            return _normalize(np.add(direction, signs, out=direction))
+    def _run_own_loop(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:
+        """Return the direction from the task's own loop: after one pass, or after all steps if that moves nothing."""
         if not self._needs_all_steps:
             # The errors of a loop that has taken no step, and of a schedule that has no room.
             with suppress(UsageError, ArithmeticError, ValueError):
-                if (direction := train(_limit_to_epoch(settings, len(sample)))).any():
+                direction = self._compute_direction(model, sample, _limit_to_epoch(settings, len(sample)), seed)
+                if direction.any():
                     return direction
-        direction = train(settings)
+
+        direction = self._compute_direction(model, sample, settings, seed)
         if direction.any() and not self._needs_all_steps:
             self._needs_all_steps = True
             logger.warning(
@@ -152,6 +176,10 @@ class References:
                 len(sample),
             )
         return direction
+
+    def _compute_direction(self, model: Vector, examples: Examples, settings: TrainSettings, seed: int) -> Vector:
+        change = train_briefly(self._engine.task, model, examples, settings, seed)
+        return _normalize(change[: self._engine.coding.layout.trained])
 
 
 def _to_plain_sgd(settings: TrainSettings) -> TrainSettings:
@@ -169,6 +197,7 @@ def _normalize(change: Vector) -> Vector:
         length = np.linalg.norm(change)
     if not 0 < length < np.inf:
         return np.zeros(len(change), np.float32)
+
     change /= length
     return change
 
@@ -184,34 +213,50 @@ def assess(
     evaluate: Callable[[bytes, Vector], tuple[Evaluation, float]],
     cosines: Float64s | None = None,
 ) -> Measurement:
-    """Return what a pass asks of one validator.
+    """Return what a pass of joint scoring asks of one validator (JOINT-3).
 
-    ``evaluate`` returns the result and the chain's metric of a model, given with its digest, on the validator's shard.
-    It may remember results, because the round's model is the next round's parent. ``cosines`` are those of the scored
-    updates with ``find_directions``, if workers have computed them.
+    Args:
+        engine: Builds the round's model, and reads the updates.
+        duty: The pass, with the round's updates and its parent.
+        references: Trains on the validator's shard.
+        evaluate: Returns the result and the chain's metric of a model, given with its digest, on the validator's shard.
+            It may remember results, because the round's model is the next round's parent.
+        cosines: Those of the scored updates with ``find_directions``, of shape (updates, directions), if workers have
+            computed them.
 
-    **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
+    Raises:
+        NotFoundError: If a payload, the parent model or one of its moments is not available.
     """
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
     built = engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
-    parent_loss = evaluate(duty.parent.model, parent)[0].loss
+
+    parent_evaluation, _ = evaluate(duty.parent.model, parent)
     # Not last, because a Flower server may store the last model that it evaluates.
-    constant_loss = references.get_constant_loss(parent, parent_loss)
+    constant_loss = references.get_constant_loss(parent, parent_evaluation.loss)
     evaluation, metric = evaluate(built.result.model, built.model)
-    scores, novelties = (
-        _score_updates(engine, duty, find_directions(engine, duty, references, built), cosines)
-        if scoring.body.scored
-        else ((), ())
+
+    scores: tuple[int, ...] = ()
+    novelties: tuple[int, ...] = ()
+    if scoring.body.scored:
+        directions = find_directions(engine, duty, references, built)
+        scores, novelties = _score_updates(engine, duty, directions, cosines)
+
+    return Measurement(
+        encode_loss(parent_evaluation.loss),
+        encode_loss(evaluation.loss),
+        scores,
+        novelties,
+        encode_loss(constant_loss),
+        encode_metric(metric),
     )
-    losses = (encode_loss(parent_loss), encode_loss(evaluation.loss))
-    return Measurement(*losses, scores, novelties, encode_loss(constant_loss), encode_metric(metric))
 
 
 def find_directions(engine: LearningEngine, duty: Assess, references: References, built: Aggregated) -> list[Vector]:
     """Return the reference of a pass whose model is ``built``, and the chain's last step if there is one."""
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
+
     # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
     # they can reverse the first step of a network, and training then continues in their direction.
     before = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
@@ -219,6 +264,7 @@ def find_directions(engine: LearningEngine, duty: Assess, references: References
     reference = before + after
     release(before)
     release(after)
+
     last_step = _get_last_step(engine, duty)
     return [reference] if last_step is None else [reference, last_step]
 
@@ -226,35 +272,51 @@ def find_directions(engine: LearningEngine, duty: Assess, references: References
 def _score_updates(
     engine: LearningEngine, duty: Assess, directions: list[Vector], cosines: Float64s | None
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the scores and the novelties of a pass."""
+    """Return the scores and the novelties of a pass, in 1e-6."""
     with np.errstate(all="ignore"):
         if cosines is None:
             cosines = engine.compute_cosines(duty.scoring.scored_headers, directions)
-        scores = novelties = cosines[:, 0]
+        scores = cosines[:, 0]
+
+        # An update's novelty is its score without the part that it earns by repeating the chain's last step.
+        novelties = scores
         if len(directions) > 1:
             reference, last_step = directions
             alignment = np.dot(reference, last_step) / (np.linalg.norm(reference) * np.linalg.norm(last_step))
             novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
-    return tuple(map(_encode, scores.tolist())), tuple(map(_encode, novelties.tolist()))
+
+    return tuple(map(_encode_cosine, scores.tolist())), tuple(map(_encode_cosine, novelties.tolist()))
 
 
 def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
-    """Return how training on a sample of ``shard``, for at most one epoch, changes ``model``. **Shapes**: (D,).
+    """Return how training on a sample of a shard, for at most one epoch, changes a model.
 
     A gradient would serve worse. If the data is non-IID, it is dominated by the few directions in which the loss is
-    steep, and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44).
+    steep, and which the next round corrects anyway. Several steps settle these, and leave what lasts (ADR 44). The
+    idea is from FLTrust (Cao, Fang, Liu and Gong, NDSS 2021, arXiv 2012.13995), which trains only the parent.
 
-    **Source**: FLTrust, Cao, Fang, Liu and Gong, NDSS 2021 (arXiv 2012.13995), trains only the parent.
+    Args:
+        task: Trains the model.
+        model: Where the training starts, of shape (D,).
+        shard: The examples, of which at most ``REFERENCE_EXAMPLES`` are used.
+        settings: The training's settings. They are cut to one epoch, unless the task has its own loop.
+        seed: Chooses the sample and the order of batches.
+
+    Returns:
+        The trained model minus ``model``, of shape (D,). With several partitions, the sum of their changes.
     """
     if has_capability(task, PartitionedTask):  # each example stands for a whole partition
         parts = [shard[index : index + 1] for index in range(len(shard))]
     elif len(shard) > REFERENCE_EXAMPLES:
-        parts = [shard[np.sort(np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False))]]
+        drawn = np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False)
+        parts = [shard[np.sort(drawn)]]
     else:
         parts = [shard]
+
     # A loop that a person wrote may rely on its number of steps, as a schedule of the learning rate does.
     if not _has_own_loop(task):
         settings = _limit_to_epoch(settings, len(parts[0]))
+
     changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
     with np.errstate(all="ignore"):
         return sum(changes, start=next(changes))
@@ -269,5 +331,5 @@ def _get_last_step(engine: LearningEngine, duty: Assess) -> Vector | None:
     return None
 
 
-def _encode(cosine: float) -> int:
+def _encode_cosine(cosine: float) -> int:
     return round(max(-1.0, min(cosine, 1.0)) * SCORE_ONE) if math.isfinite(cosine) else 0

@@ -17,7 +17,7 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Generic, TypeAlias, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 import numpy as np
 
@@ -59,17 +59,22 @@ class _Known(Generic[V]):
 
 
 class ByteBoundedMemo(Generic[V]):
-    """LRU cache for the results of a pure function, bounded to about ``limit_bytes``.
+    """LRU cache for the results of a pure function.
 
-    ``measure`` returns the size of a result in bytes. The cache always keeps at least ``minimum`` entries, even if they
-    exceed the limit, so that it also works for very large models. If several threads need the same result, one thread
-    computes it and the others wait.
+    If several threads need the same result, one thread computes it and the others wait.
+
+    Args:
+        limit_bytes: Results are evicted while their sizes add up to more than this.
+        measure: Returns the size of a result. With ``lambda _: 1``, the limit is a number of results.
+        minimum: This many results stay even if they exceed the limit, so that the cache also works for very large
+            models.
     """
 
     def __init__(self, limit_bytes: int, measure: Callable[[V], int], minimum: int = 2) -> None:
         self._limit_bytes = limit_bytes
         self._measure = measure
         self._minimum = minimum
+
         self._lock = threading.Lock()
         self._entries: OrderedDict[bytes, Future[V] | _Known[V]] = OrderedDict()
         self._sizes: dict[bytes, int] = {}
@@ -87,6 +92,8 @@ class ByteBoundedMemo(Generic[V]):
             self._entries.move_to_end(key)
         if entry is not None:
             return entry.result()
+
+        # Outside the lock, so that other threads can compute other results meanwhile.
         try:
             value = compute()
         except BaseException as error:
@@ -94,6 +101,7 @@ class ByteBoundedMemo(Generic[V]):
                 self._entries.pop(key, None)
             future.set_exception(error)
             raise
+
         future.set_result(value)
         with self._lock:
             self._hold(key, value)
@@ -115,12 +123,18 @@ class ByteBoundedMemo(Generic[V]):
             for key in [key for key in self._sizes if is_obsolete(key)]:
                 self._forget(key)
 
+    def clear(self) -> None:
+        """Evict all finished results."""
+        self.drop(lambda _: True)
+
     def _hold(self, key: bytes, value: V) -> None:
         size = self._measure(value)
         self._held_bytes += size
         self._sizes[key] = size
+
         while self._held_bytes > self._limit_bytes and len(self._sizes) > self._minimum:
-            self._forget(next(key for key in self._entries if key in self._sizes))
+            oldest_finished = next(key for key in self._entries if key in self._sizes)
+            self._forget(oldest_finished)
 
     def _forget(self, key: bytes) -> None:
         del self._entries[key]
@@ -144,10 +158,10 @@ def to_micros(evaluation: Evaluation) -> tuple[int, int]:
 
     A loss that is not finite counts as the largest possible loss (ROUND-6).
     """
-    loss = evaluation.loss
-    scaled = loss * SCORE_ONE
-    micros = max(-LOSS_LIMIT, round(scaled)) if math.isfinite(scaled) and scaled < LOSS_LIMIT else LOSS_LIMIT
-    return micros, encode_metric(evaluation.accuracy)
+    scaled = evaluation.loss * SCORE_ONE
+    is_in_range = math.isfinite(scaled) and scaled < LOSS_LIMIT
+    loss = max(-LOSS_LIMIT, round(scaled)) if is_in_range else LOSS_LIMIT
+    return loss, encode_metric(evaluation.accuracy)
 
 
 def encode_metric(value: float) -> int:
@@ -158,17 +172,30 @@ def encode_metric(value: float) -> int:
     return 0 if round(scaled) == NO_METRIC else round(scaled)
 
 
-_Readable: TypeAlias = tuple[int, Sequence[bytes]]
-"""The size in bytes and the readable chunks of an update."""
+class _Readable(NamedTuple):
+    """An update's chunks as its trainer encoded them."""
+
+    size_bytes: int
+    chunks: Sequence[bytes]
 
 
 class LearningEngine:
     """All tensor computations of a node, for one chain. Thread-safe.
 
-    ``load_payload`` returns the payload of an update, or None if it is not available. ``reader`` decrypts payloads;
-    by default, only open payloads can be read. ``steps`` receives the step of each round, if other nodes need it.
-    An engine that ``saves_memory`` keeps waiting vectors in temporary files, and is ``assessing`` for one validator at
-    a time. If a round's dense updates fit into ``decoded_bytes``, they stay decoded for the other validators.
+    Args:
+        task: Trains and evaluates models.
+        genesis: The chain, which fixes the model's layout and the codec.
+        models: Has the certified models, and receives the vectors that aggregation makes.
+        load_payload: Returns the payload of the update with an id, or None if it is not available.
+        cache_bytes: The size of the cache for candidates. The other caches are smaller.
+        reader: Decrypts payloads. By default, only open payloads can be read.
+        steps: Receives the step of each round, if other nodes need it.
+        saves_memory: Whether to keep waiting vectors in temporary files, and to assess for one validator at a time.
+        decoded_bytes: If a round's dense updates fit into this, they stay decoded for the other validators.
+
+    Attributes:
+        coding: How the chain's updates are computed and encoded.
+        assessing: A validator enters this context manager for each pass of joint scoring.
     """
 
     def __init__(
@@ -184,49 +211,55 @@ class LearningEngine:
         saves_memory: bool = False,
         decoded_bytes: int = 0,
     ) -> None:
-        self._max_decoded = 0 if saves_memory else decoded_bytes // (4 * genesis.model.size)
-        self._saves_memory = saves_memory
-        self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
-        self._steps = steps
         self.task = task
         self.genesis = genesis
         self.reader = reader or PayloadReader(genesis)
-        self._updates = UpdateEngine(genesis, self.reader)
         self.coding = UpdateCoding(genesis)
+        self._updates = UpdateEngine(genesis, self.reader)
         self._models = models
+        self._steps = steps
         self._load_payload = load_payload
-        self._certified: ByteBoundedMemo[Vector] = ByteBoundedMemo(
-            cache_bytes // 4, lambda vector: vector.nbytes, minimum=1
+
+        self._saves_memory = saves_memory
+        self._max_decoded = 0 if saves_memory else decoded_bytes // (4 * genesis.model.size)
+        self.assessing: AbstractContextManager[object] = threading.Lock() if saves_memory else nullcontext()
+
+        # Caches of vectors, by digest.
+        state_bytes = min(cache_bytes, OPTIMIZER_STATE_BYTES)
+        self._certified = ByteBoundedMemo[Vector](cache_bytes // 4, _get_nbytes, minimum=1)
+        self._optimizer_state = ByteBoundedMemo[Vector](state_bytes, _get_nbytes, minimum=0)
+        self._last_step = ByteBoundedMemo[Vector](state_bytes, _get_nbytes, minimum=0)
+
+        # Caches of single updates, by update id.
+        self._readable = ByteBoundedMemo[_Readable](
+            min(cache_bytes // 2, READABLE_BYTES), lambda readable: readable.size_bytes, minimum=0
         )
-        self._optimizer_state: ByteBoundedMemo[Vector] = ByteBoundedMemo(
-            min(cache_bytes, OPTIMIZER_STATE_BYTES), lambda vector: vector.nbytes, minimum=0
+        self._checked = ByteBoundedMemo[CheckedPayload](
+            cache_bytes, lambda checked: 0 if checked.candidate is None else checked.candidate.nbytes, minimum=1
         )
-        self._checked: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
-            cache_bytes, lambda item: 0 if item.candidate is None else item.candidate.nbytes, minimum=1
-        )
-        self._faults: ByteBoundedMemo[Fault] = ByteBoundedMemo(KNOWN_FAULTS, lambda _: 1)
-        # Validators in one process are at nearly the same pass, so only the newest one is kept.
-        self._built: ByteBoundedMemo[Aggregated] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
-        self._last_step: ByteBoundedMemo[Vector] = ByteBoundedMemo(
-            min(cache_bytes, OPTIMIZER_STATE_BYTES), lambda vector: vector.nbytes, minimum=0
-        )
-        self._entries: ByteBoundedMemo[Entries | None] = ByteBoundedMemo(
+        self._faults = ByteBoundedMemo[Fault](KNOWN_FAULTS, lambda _: 1)
+
+        # Caches of whole rounds.
+        self._entries = ByteBoundedMemo[Entries | None](
             min(cache_bytes, ENTRIES_BYTES), lambda entries: sum(each.nbytes for each in entries or ()), minimum=0
         )
-        self._rows: ByteBoundedMemo[Sequence[Vector]] = ByteBoundedMemo(
+        self._rows = ByteBoundedMemo[Sequence[Vector]](
             decoded_bytes, lambda rows: len(rows) * rows[0].nbytes, minimum=0
         )
-        self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(
-            min(cache_bytes // 2, READABLE_BYTES), lambda item: item[0], minimum=0
-        )
-        self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
+        # Validators in one process are at nearly the same pass, so only the newest one is kept.
+        self._built = ByteBoundedMemo[Aggregated](0, lambda _: 1, minimum=1)
+        self._results = ByteBoundedMemo[RoundResult](4096, lambda result: 32 + len(result.shares))
 
     def hold(self, vector: Vector) -> Vector:
         """Return a vector in the form in which it waits for a later use. ``release`` it after each use."""
         return move_to_file(vector.astype(np.float32, copy=False)) if self._saves_memory else vector
 
     def get_model(self, digest: bytes) -> Vector:
-        """Return a certified model. **Raises** NotFoundError if it is not stored. **Shapes**: (D,)."""
+        """Return the certified model with this digest, of shape (D,).
+
+        Raises:
+            NotFoundError: If it is not stored.
+        """
         return self._certified.get(digest, lambda: self._load_model(digest))
 
     def _load_model(self, digest: bytes) -> Vector:
@@ -243,18 +276,19 @@ class LearningEngine:
 
         All trainings must have the same settings.
 
-        **Raises** NotFoundError if the model is not stored.
+        Raises:
+            NotFoundError: If the model is not stored.
         """
         base = self.get_model(model)
         return base, train_updates(self.task, self.coding, base, trainings)
 
     def evaluate_vectors(self, vectors: Sequence[Vector], examples: Examples) -> list[tuple[int, int]]:
-        """Return (loss, accuracy) of each model on ``examples``, in 1e-6 units. **Shapes**: each vector is (D,)."""
+        """Return (loss, accuracy) on ``examples`` of each model of shape (D,), in 1e-6 units."""
         return [to_micros(evaluation) for evaluation in judge_many(self.task, vectors, examples)]
 
     def remember_own(self, update: bytes, chunks: Sequence[bytes], candidate: Vector | None) -> None:
         """Cache the readable chunks of an update that this process encoded itself, and its candidate if given."""
-        self._readable.put(update, (sum(map(len, chunks)), chunks))
+        self._readable.put(update, _Readable(sum(map(len, chunks)), chunks))
         if candidate is not None:
             self._checked.put(update, CheckedPayload(candidate, Fault.NONE))
 
@@ -265,11 +299,16 @@ class LearningEngine:
     def check(
         self, base: bytes, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()
     ) -> CheckedPayload:
-        """Return the candidate of an update from the model ``base``, or the update's objective fault (ROUND-8).
+        """Decode an update, and return its candidate or its objective fault (ROUND-8).
 
-        To judge an encrypted update, give its ``recipients`` (PRIV-6).
+        Args:
+            base: The digest of the model from which the update starts.
+            update: The update's id.
+            header: Its signed header.
+            recipients: The reading keys of all validators, which are needed to judge an encrypted update (PRIV-6).
 
-        **Raises** NotFoundError if base or payload are not stored.
+        Raises:
+            NotFoundError: If the base or the payload is not stored.
         """
 
         def compute() -> CheckedPayload:
@@ -285,7 +324,11 @@ class LearningEngine:
         return self._faults.get(update, lambda: self._updates.check(header, None, read).fault)
 
     def get_step(self, before: bytes, after: bytes) -> Vector:
-        """Return how the trained parameters of two certified models differ. **Raises** like ``get_model``."""
+        """Return how the trained parameters differ between the certified models with these two digests.
+
+        Raises:
+            NotFoundError: If one of them is not stored.
+        """
         trained = self.coding.layout.trained
 
         def compute() -> Vector:
@@ -298,14 +341,23 @@ class LearningEngine:
     def compute_cosines(self, headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> Float64s:
         """Return the cosine of each accepted update with each direction, or 0 if one of the two has no length.
 
-        **Shapes**: each direction has one number for each trained parameter; the result is (updates, directions).
-        **Raises** NotFoundError if a payload is not stored, and LocalProtocolError if it is faulty.
+        Args:
+            headers: The updates.
+            directions: Vectors with one number for each trained parameter.
+
+        Returns:
+            The cosines, of shape (updates, directions).
+
+        Raises:
+            NotFoundError: If a payload is not stored.
+            LocalProtocolError: If a payload is faulty.
         """
+        # Only one set of updates stays decoded. All keys of its entries and rows begin with its digest.
         updates = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
         self._entries.drop(lambda key: not key.startswith(updates))
         self._rows.drop(lambda key: not key.startswith(updates))
 
-        def recall(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
+        def recall_entries(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
             return self._entries.get(updates + index.to_bytes(8), decode)
 
         def recall_rows(index: int, first: int, decode: Callable[[], Sequence[Vector]]) -> Sequence[Vector]:
@@ -313,7 +365,7 @@ class LearningEngine:
                 return decode()
             return self._rows.get(updates + index.to_bytes(8) + first.to_bytes(8), decode)
 
-        products = self._updates.multiply(headers, self._read_update, directions, recall, recall_rows)
+        products = self._updates.multiply(headers, self._read_update, directions, recall_entries, recall_rows)
         norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
         lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
@@ -343,11 +395,15 @@ class LearningEngine:
             return score_by_plugin(plugin_round, rows, **own)
 
     def read_boxes(self, header: UpdateHeader) -> bytes:
-        """Return the chunk of a masked update that has the validators' boxes (MASK-7). **Raises** NotFoundError."""
+        """Return the chunk of a masked update that has the validators' boxes (MASK-7).
+
+        Raises:
+            NotFoundError: If the payload is not stored.
+        """
         return bytes(self._read_update(header.update_id, header)[0])
 
     def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
-        """Return the readable chunks of an update. **Raises** PayloadFault, NotFoundError.
+        """Return the readable chunks of an update.
 
         Only updates that a quorum has accepted are read without ``recipients``. So a cached result is right for both.
         """
@@ -358,35 +414,43 @@ class LearningEngine:
                 raise NotFoundError(
                     f"The payload of update {update.hex()[:12]} is not stored here; fetch it from a validator."
                 )
-            return header.size_bytes, self._updates.read(Payload(header, payload.chunks), recipients)
+            return _Readable(header.size_bytes, self._updates.read(Payload(header, payload.chunks), recipients))
 
-        return self._readable.get(update, load)[1]
+        return self._readable.get(update, load).chunks
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Compute and store the step and the vectors of a closed round, and return the round's result (AGG).
 
-        **Raises** like ``build_round``. The validator must then not publish a result.
+        Raises:
+            NotFoundError: If a payload, the parent model or a moment is not stored.
+            LocalProtocolError: If a payload is faulty. After either error, the validator must not publish a result.
         """
         return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        # Scoring is over, so what it has cached is freed first.
+        self._last_step.clear()
+        self._entries.clear()
+        self._rows.clear()
+
         restart = closed.template.restart
-        self._last_step.drop(lambda _: True)
-        self._entries.drop(lambda _: True)
-        self._rows.drop(lambda _: True)
         if not get_inputs(closed.body):
-            self._built.drop(lambda _: True)
+            self._built.clear()
             return build_unchanged_result(parent, restart=restart)
+
         aggregated = self.build_round(closed.params, closed.body, parent, restart=restart)
-        self._built.drop(lambda _: True)
+        self._built.clear()
         result = aggregated.result
+
         if self._steps is not None and result.model_step is not None:
             self._steps.put(result.model_step, aggregated.step)
         for digest, vector in aggregated.vectors.items():
             self._models.put(digest, vector)
             release(vector)
+
+        # The next round starts from these.
         self._certified.put(result.model, aggregated.model)
-        self._optimizer_state.drop(lambda _: True)
+        self._optimizer_state.clear()
         for digest in result.optimizer.vectors:
             self._optimizer_state.put(digest, aggregated.vectors[digest])
         return result
@@ -394,45 +458,72 @@ class LearningEngine:
     def list_summands(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> list[Summand]:
         """Return what workers can add for ``build_round``. That is nothing if it knows its result already."""
         inputs = get_inputs(body)
-        return (
-            [] if _name_round(inputs, parent, restart) in self._built else self._updates.list_summands(params, inputs)
-        )
+        if _compute_round_key(inputs, parent, restart) in self._built:
+            return []
+        return self._updates.list_summands(params, inputs)
 
     def compute_peaks(self, summands: Sequence[Summand]) -> Vector:
-        """Return each coordinate's largest magnitude in some of a round's updates. **Raises** like ``build_round``."""
+        """Return each coordinate's largest magnitude in some of a round's updates.
+
+        Raises:
+            NotFoundError: If a payload is not stored.
+            LocalProtocolError: If a payload is faulty.
+        """
         with self._updates.reading_rows(summands, self._read_update) as rows:
             return compute_peaks(rows)
 
     def compute_partial_sum(self, summands: Sequence[Summand], peaks: Sequence[Vector]) -> Float64s:
-        """Return the exact sum of these updates, given the peaks of all workers. **Raises** like ``build_round``."""
+        """Return the exact sum of these updates, given the peaks of all workers.
+
+        Raises:
+            NotFoundError: If a payload is not stored.
+            LocalProtocolError: If a payload is faulty.
+        """
         with self._updates.reading_rows(summands, self._read_update) as rows:
             return compute_partial_sum(rows, peaks)
 
     def build_round(
         self, params: ChainParams, body: Body, parent: Header, *, restart: bool, sums: PartialSums | None = None
     ) -> Aggregated:
-        """Return the model that a round's updates make from the block ``parent``, and store nothing.
+        """Return the model that a round's updates make, and store nothing.
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
 
-        **Raises** NotFoundError if a payload, the model or a moment is not stored, and LocalProtocolError if a payload
-        is faulty.
+        Args:
+            params: The round's params, which name the aggregation rule and the server optimiser.
+            body: The round's updates, with the decision about each.
+            parent: The header of the block before the round.
+            restart: Whether the server optimiser starts again (AGG-44).
+            sums: The peaks and sums of workers that have added the updates already.
+
+        Raises:
+            NotFoundError: If a payload, the parent model or a moment is not stored.
+            LocalProtocolError: If a payload is faulty.
         """
         inputs = get_inputs(body)
 
         def compute() -> Aggregated:
-            self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
+            self._built.clear()  # first, so that the models of two passes are not in memory together
             model = self.get_model(parent.model)
             if not inputs:
                 return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
+
             state = get_optimizer_state(params, parent, restart=restart)
-            sources = Sources(self._read_update, self._load_optimizer_vector, body.unmasking, sums, (body, parent))
+            sources = Sources(
+                read=self._read_update,
+                load=self._load_optimizer_vector,
+                unmasking=body.unmasking,
+                partial=sums,
+                round=(body, parent),
+            )
             with spread():
                 built = self._updates.aggregate(params, inputs, model, state, sources)
+
+            # Only the model is evaluated now. The other vectors wait for the block.
             waiting = {name: self.hold(each) for name, each in built.vectors.items() if name != built.result.model}
             return replace(built, vectors=built.vectors | waiting)
 
-        return self._built.get(_name_round(inputs, parent, restart), compute)
+        return self._built.get(_compute_round_key(inputs, parent, restart), compute)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models and steps except these."""
@@ -448,6 +539,10 @@ class LearningEngine:
         self._readable.drop(lambda key: key in updates)
 
 
-def _name_round(inputs: Sequence[WeightedUpdate], parent: Header, restart: bool) -> bytes:
+def _get_nbytes(vector: Vector) -> int:
+    return vector.nbytes
+
+
+def _compute_round_key(inputs: Sequence[WeightedUpdate], parent: Header, restart: bool) -> bytes:
     described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
     return hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()

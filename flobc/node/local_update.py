@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import time
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import cast
@@ -38,9 +39,13 @@ from flobc.protocol.score_by_loss_or_accuracy import find_probe_shift
 class UpdateCoding:
     """How the genesis of a chain says that updates are computed and encoded.
 
-    ``is_open``: whether the chunks are published as they are. If not, they are encrypted first, and hashed only then.
-    ``masked``: the layout of masked updates, or None without secure aggregation.
-    ``mechanism``: how updates hide single examples, or None if they do not (PRIV-12).
+    Attributes:
+        layout: Which numbers of the model are trained.
+        codec: Compresses each chunk.
+        chunk_size: How many numbers a chunk has.
+        is_open: Whether the chunks are published as they are. If not, they are encrypted first, and hashed only then.
+        masked: The layout of masked updates, or None without secure aggregation.
+        mechanism: How updates hide single examples, or None if they do not (PRIV-12).
     """
 
     def __init__(self, genesis: Genesis) -> None:
@@ -71,17 +76,20 @@ def load_nothing() -> None:
 class Training:
     """The inputs of one local training.
 
-    - ``model``: digest of the certified model on which the update is based.
-    - ``start``: vector from which the training starts; None means the certified model.
-    - ``encodes``: whether to encode the result as an update.
-    - ``load_residual``: returns what the codec left out of the previous update, or None. The update includes it. It is
-      loaded after the training, when the training's memory is free. It is overwritten unless it is read-only.
-    - ``ahead``: whether to compute the update's candidate too, because validators in the same process will need it.
-    - ``continues``: whether the next training may start from the trained vector.
-    - ``seed``: the public seed, for the order of batches.
-    - ``secret``: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
-    - ``state``: the trainer's own state, or None if the task has none.
-    - ``feedback``: the results of the evaluations of earlier rounds, if the task uses them.
+    Attributes:
+        model: The digest of the certified model on which the update is based.
+        start: The vector (D,) from which the training starts; None means the certified model.
+        shard: The trainer's examples.
+        settings: The optimiser, learning rate and length of this round's training.
+        seed: The public seed, for the order of batches.
+        encodes: Whether to encode the result as an update.
+        load_residual: Returns what the codec left out of the previous update, or None. The update includes it. It is
+            loaded after the training, when the training's memory is free. It is overwritten unless it is read-only.
+        ahead: Whether to compute the update's candidate too, because validators in the same process will need it.
+        continues: Whether the next training may start from the trained vector.
+        secret: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
+        state: The trainer's own state, or None if the task has none.
+        feedback: The results of the evaluations of earlier rounds, if the task uses them.
     """
 
     model: bytes
@@ -98,7 +106,7 @@ class Training:
     feedback: Sequence[bytes] = field(default=(), repr=False)
 
     def get_start(self, base: Vector) -> Vector:
-        """Return the vector to start from; ``base`` is the certified model. **Shapes**: (D,)."""
+        """Return the vector (D,) to start from. ``base`` is the certified model."""
         return base if self.start is None else self.start
 
     def build_task_seed(self) -> int:
@@ -109,12 +117,16 @@ class Training:
 
 @dataclass(frozen=True)
 class TrainedUpdate:
-    """A trained vector with its update. ``update`` is None if it was not requested or its numbers cannot be encoded.
+    """The result of one local training.
 
-    ``vector`` is None if no caller needs it any more. A large model's vector would otherwise stay in memory for too
-    long. ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with
-    partitions reports, because only the task knows their sizes. ``loss`` is the mean training loss.
-    ``period_s`` is when the task began and ended by ``time.monotonic``, for all trainings that it computed together.
+    Attributes:
+        vector: The trained model (D,), or None if no caller needs it any more. A large model's vector would otherwise
+            stay in memory for too long.
+        update: The encoded update, or None if it was not requested or its numbers cannot be encoded.
+        state: The trainer's new state, if the task has one.
+        examples: The number of examples that a task with partitions reports, because only the task knows their sizes.
+        loss: The mean training loss.
+        period_s: When the task began and ended by ``time.monotonic``, for all trainings that it computed together.
     """
 
     vector: Vector | None
@@ -134,50 +146,61 @@ class RemoteTraining(ABC):
 
 
 def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
-    """Compute several trainings that start from one model and have the same settings.
+    """Compute several trainings, and encode their updates.
 
-    **Raises** UsageError if the task returns another number of results.
+    Args:
+        task: Trains the models, or passes the work to other processes if it is a ``RemoteTraining``.
+        coding: How the chain's updates are computed and encoded.
+        base: The certified model on which all updates are based, of shape (D,).
+        trainings: One or more trainings with the same settings.
+
+    Returns:
+        One result for each training, in the same order.
+
+    Raises:
+        UsageError: If the task returns another number of results.
     """
     if isinstance(task, RemoteTraining):
         return task.train_updates(coding, base, trainings)
 
     started_s = time.monotonic()
-    states = [b""] * len(trainings)
-    if coding.mechanism is not None:
-        results = [_train_privately(task, coding.mechanism, base, each) for each in trainings]
-    elif trainings[0].state is not None:
-        results, states = map(list, zip(*(_train_with_state(task, base, each) for each in trainings), strict=True))
-    else:
-        with requiring_reads(task, trainings[0].settings) as settings:
-            results = _train_all(task, base, trainings, settings)
-    if len(results) != len(trainings):
-        raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
+    outcomes = deque(_run_trainings(task, coding, base, trainings))
     period_s = (started_s, time.monotonic())
+    if len(outcomes) != len(trainings):
+        raise UsageError(f"{task.name} trained {len(outcomes)} models instead of {len(trainings)}; fix its train_many.")
 
     has_partitions = has_capability(task, PartitionedTask)
-    counts = [max(1, result.examples) if has_partitions else None for result in results]
-    vectors = [result.vector for result in results]
-    losses = [result.loss for result in results]
-    del results  # so that each vector is freed as soon as it is encoded
-    return [
-        replace(
-            finish_training(coding, base, training, vectors.pop(0)),
-            state=state,
-            examples=count,
-            loss=loss,
-            period_s=period_s,
-        )
-        for training, state, count, loss in zip(trainings, states, counts, losses, strict=True)
-    ]
+    updates = []
+    for training in trainings:
+        result, state = outcomes.popleft()  # so that each vector is freed as soon as it is encoded
+        trained = finish_training(coding, base, training, result.vector)
+        examples = max(1, result.examples) if has_partitions else None
+        updates.append(replace(trained, state=state, examples=examples, loss=result.loss, period_s=period_s))
+    return updates
+
+
+def _run_trainings(
+    task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]
+) -> list[tuple[TrainResult, bytes]]:
+    """Return the result of each training with the trainer's new state, which is empty if the task has none."""
+    if coding.mechanism is not None:
+        return [(_train_privately(task, coding.mechanism, base, each), b"") for each in trainings]
+    if trainings[0].state is not None:
+        return [_train_with_state(task, base, each) for each in trainings]
+
+    with requiring_reads(task, trainings[0].settings) as settings:
+        return [(result, b"") for result in _train_all(task, base, trainings, settings)]
 
 
 def _train_all(task: Task, base: Vector, trainings: Sequence[Training], settings: TrainSettings) -> list[TrainResult]:
     if not has_train_many(task):
         return [_train_one(task, base, each, settings) for each in trainings]
+
     starts = [each.get_start(base) for each in trainings]
     seeds = [each.build_task_seed() for each in trainings]
     with secret_defaults(seeds[0]) as seeded:
         results = task.train_many(starts, [each.shard for each in trainings], settings, seeds)
+
     if seeded and len(trainings) > 1:
         raise UsageError(
             "The task's train_many sets a global seed, so its trainers could get the same noise; give each a "
@@ -210,18 +233,25 @@ def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[Tra
 def finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:
     """Return a trained vector together with its update.
 
-    The update is None if ``training`` does not request one, or if the numbers cannot be encoded.
+    Args:
+        coding: How the chain's updates are encoded.
+        base: The certified model on which the update is based, of shape (D,).
+        training: Says whether to encode an update, and whether the vector is needed afterwards.
+        vector: The trained model, of shape (D,).
+
+    Returns:
+        The result. Its update is None if ``training`` does not request one, or if the numbers cannot be encoded.
     """
     if not training.encodes:
         return TrainedUpdate(vector, None)
-    kept = vector if training.continues else None
+
     # New memory, because the task may have kept its vector.
     candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
     try:
         update = make_update(coding, base, vector, base, training.load_residual(), candidate=candidate)
-        return TrainedUpdate(kept, update)
     except PayloadFault:
-        return TrainedUpdate(kept, None)
+        update = None
+    return TrainedUpdate(vector if training.continues else None, update)
 
 
 def make_update(
@@ -233,20 +263,34 @@ def make_update(
     *,
     candidate: Vector | None,
 ) -> EncodedUpdate:
-    """Encode ``vector`` minus ``subtracted`` as an update of ``base``.
+    """Encode ``vector`` minus ``subtracted`` as an update of ``base``. All vectors have the shape (D,).
 
-    If ``candidate`` is given, write the model that validators score to it. A writeable ``residual`` is overwritten.
-    With secure aggregation, the result is one chunk of float32 numbers, which the trainer rounds when it masks them.
+    Args:
+        coding: How the chain's updates are encoded.
+        base: The certified model on which the update is based.
+        vector: The trained model, or the difference itself if ``subtracted`` is None.
+        subtracted: What to subtract from ``vector``, usually ``base``.
+        residual: What the codec left out of the previous update, or None. It is overwritten if it is writeable.
+        candidate: Receives the model that validators score, unless it is None.
 
-    **Shapes**: (D,) each. **Raises** PayloadFault if the numbers cannot be encoded.
+    Returns:
+        The update. With secure aggregation, it is one chunk of float32 numbers, which the trainer rounds when it masks
+        them.
+
+    Raises:
+        PayloadFault: If the numbers cannot be encoded.
     """
     if coding.masked is not None:
         vector = checked(vector, np.float32, coding.layout.size, "vector")
         update = EncoderInput(vector, NO_MODEL if subtracted is None else subtracted, NOTHING).compute()
         return EncodedUpdate((encode_floats(update),), 0, None)
+
     # The scored part of a private update depends on its norm, which is not known before (PRIV-18).
-    is_known = candidate is not None and coding.mechanism is None
-    base_model = BaseModel(base, find_probe_shift(coding.genesis, 0), candidate) if is_known else None
+    needs_second_pass = candidate is not None and coding.mechanism is not None
+    base_model = None
+    if candidate is not None and not needs_second_pass:
+        base_model = BaseModel(base, find_probe_shift(coding.genesis, 0), candidate)
+
     encoded = encode_update(
         vector,
         coding.layout,
@@ -258,7 +302,8 @@ def make_update(
         digest=chunk_digest if coding.is_open else None,
         base_model=base_model,
     )
-    if candidate is not None and not is_known:
+
+    if needs_second_pass:
         base_model = BaseModel(base, find_probe_shift(coding.genesis, encoded.norm), candidate)
         decoded = decode_update(encoded.chunks, coding.layout, coding.codec, coding.chunk_size, base_model)
         return replace(encoded, candidate=decoded.update)

@@ -50,20 +50,32 @@ def find_masked_coding(genesis: Genesis) -> MaskedCoding | None:
 
 
 def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold: int) -> MaskedUpdate:
-    """Return a finite ``update`` (D,) with its masks, whose seeds ``threshold`` validators can open.
+    """Round an update to integers, and add its masks (MASK-5..MASK-7).
 
     Never call this for two updates of one ``trainer``, because their difference would be visible.
+
+    Args:
+        coding: The layout of the chain's masked updates.
+        update: Finite numbers of shape (D,).
+        trainer: The trainer's keys, with the base and the cohort of this update.
+        threshold: How many validators together can open the seeds of the masks.
     """
     cohort = trainer.cohort
     dealing = deal(trainer, threshold)
-    noise = np.random.default_rng(list(trainer.masking.derive_secret(tagged("Rounding", trainer.base))))
-    chunks, largest, clipped = coding.quantize(update, cohort.exponents, cohort.trainers[trainer.key].levels, noise)
+
+    rounding = np.random.default_rng(list(trainer.masking.derive_secret(tagged("Rounding", trainer.base))))
+    chunks, largest, clipped = coding.quantize(update, cohort.exponents, cohort.trainers[trainer.key].levels, rounding)
     for_each(range(len(chunks)), lambda index: _add_masks(coding, index, chunks[index], dealing.seeds))
-    # Not from the generator of the rounding: sums of peaks are public, and its outputs can be predicted from others.
-    secrets = (trainer.masking.derive_secret(tagged("Peak", trainer.base + bytes([at]))) for at in range(len(largest)))
-    peaks = map(encode_peak, largest, cohort.exponents, (int.from_bytes(each[:8]) for each in secrets))
+
+    peaks = []
+    for segment, (value, exponent) in enumerate(zip(largest, cohort.exponents, strict=False)):
+        # Not from the rounding's generator: sums of peaks are public, and its outputs can be predicted from others.
+        secret = trainer.masking.derive_secret(tagged("Peak", trainer.base + bytes([segment])))
+        peaks.append(encode_peak(value, exponent, int.from_bytes(secret[:8])))
     fields = MaskedFields(dealing.share_digests, mask_peaks([*peaks, 0], dealing.seeds))
-    return MaskedUpdate((dealing.boxes + _AUTHOR_TAG + trainer.key, *map(bytes, chunks)), fields, clipped)
+
+    first_chunk = dealing.boxes + _AUTHOR_TAG + trainer.key
+    return MaskedUpdate((first_chunk, *map(bytes, chunks)), fields, clipped)
 
 
 def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds) -> None:
@@ -74,10 +86,13 @@ def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds)
 def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes], trainer: bytes) -> None:
     """Check a masked payload that ``trainer`` has signed. Any bytes of the right length are numbers (MASK-7, MASK-15).
 
-    **Raises** PayloadFault (``bad_length``, or ``bad_keys`` for a copy of another trainer's payload).
+    Raises:
+        PayloadFault: ``bad_length`` if the chunks do not fit the model, or ``bad_keys`` for a copy of another
+            trainer's payload.
     """
     if [len(chunks[index]) for index in range(1, len(chunks))] != coding.chunk_bytes:
         raise PayloadFault("bad_length", "a masked update whose chunks do not fit the model")
+
     # A copy without the author's name is another payload, and displaces nothing.
     ending = bytes(chunks[0][-len(_AUTHOR_TAG + trainer) :])
     if ending.startswith(_AUTHOR_TAG) and not ending.endswith(trainer):
@@ -85,13 +100,24 @@ def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes], trainer: byte
 
 
 def open_chunk(coding: MaskedCoding, index: int, payloads: Sequence[Sequence[bytes]], seeds: Seeds) -> bytearray:
-    """Return chunk ``index`` of the payloads' sum, without the masks of ``seeds``. **Raises** PayloadFault."""
+    """Return one chunk of the payloads' sum, without its masks.
+
+    Args:
+        coding: The layout of the chain's masked updates.
+        index: The chunk's number, not counting a payload's first chunk, which has the boxes.
+        payloads: The readable chunks of each update.
+        seeds: The seeds of the masks that remain in the sum.
+
+    Raises:
+        PayloadFault: If this chunk of a payload has the wrong length.
+    """
     total = bytearray(coding.chunk_bytes[index])
     for chunks in payloads:
         chunk = chunks[index + 1] if index + 1 < len(chunks) else b""
         if len(chunk) != len(total):
             raise PayloadFault("bad_length", f"a masked chunk of {len(chunk)} bytes, expected {len(total)}")
         coding.add(index, total, chunk)
+
     _add_masks(coding, index, total, seeds.negate())
     return total
 
@@ -99,9 +125,17 @@ def open_chunk(coding: MaskedCoding, index: int, payloads: Sequence[Sequence[byt
 def apply_masked_sum(
     coding: MaskedCoding, parent: Vector, payloads: Sequence[Sequence[bytes]], unmasking: Unmasking, clip: int
 ) -> Vector:
-    """Return ``parent`` plus the weighted mean of the masked payloads, shortened by ``clip`` in 2^-16 (MASK-13).
+    """Return a model plus the weighted mean of masked updates (MASK-13).
 
-    **Shapes**: ``parent`` and the result are (D,). **Raises** PayloadFault.
+    Args:
+        coding: The layout of the chain's masked updates.
+        parent: The model before the round, of shape (D,).
+        payloads: The readable chunks of each update, which its trainer has weighted.
+        unmasking: The seeds, ranges and divisor that open the sum.
+        clip: The factor by which the mean is shortened, in 2^-16.
+
+    Raises:
+        PayloadFault: If a chunk has the wrong length.
     """
     model = parent.copy()
     factor = Fraction(clip, FACTOR_ONE * unmasking.divisor)

@@ -32,28 +32,40 @@ _SESSION_CONTEXT_BYTES = 64
 
 @lru_cache(maxsize=MAX_TRAINERS)
 def _get_box_encoder(owner: bytes) -> Callable[[bytes, tuple[bytes, ...]], bytes]:
-    """Return ``encode_keys`` for one trainer. It keeps the boxes of the newest session, because they are dear."""
+    """Return ``encode_keys`` for one trainer. It keeps the newest session's boxes, which are costly to make."""
     return lru_cache(maxsize=1)(lambda session, recipients: encode_keys(session, owner, recipients))
 
 
 def encrypt_chunks(
     chunks: Sequence[bytes], trainer: Identity, context: bytes, recipients: Sequence[bytes]
 ) -> tuple[bytes, ...]:
-    """Return the payload that a trainer publishes: the keys for the ``recipients``, then the encrypted chunks.
+    """Encrypt an update for the validators (PRIV-4).
 
-    ``context`` identifies the update (:func:`build_context`). The secret depends on the chunks too. So the same update
-    is always encrypted in the same way, and a trainer can repeat it after a crash. But different updates never share a
-    secret, even if an operator creates the same chain twice.
+    The secret depends on the chunks too. So the same update is always encrypted in the same way, and a trainer can
+    repeat it after a crash. But different updates never share a secret, even if an operator creates the same chain
+    twice.
+
+    Args:
+        chunks: The encoded update.
+        trainer: The key from which all secrets are derived.
+        context: The bytes of ``build_context``, which identify the update.
+        recipients: The reading keys of all validators.
+
+    Returns:
+        The payload to publish: a chunk with the keys for the recipients, then the encrypted chunks.
     """
-    key = trainer.derive_secret(tagged("Content", context))
-    places = range(len(chunks))
-    content = b"".join(for_each(places, lambda index: compute_tag(key, index, chunks[index])))
+    indices = range(len(chunks))
+    content_key = trainer.derive_secret(tagged("Content", context))
+    content = b"".join(for_each(indices, lambda index: compute_tag(content_key, index, chunks[index])))
     nonce = trainer.derive_secret(tagged("Nonce", context + content))
+
     owner = context[:_SESSION_CONTEXT_BYTES]
     session = trainer.derive_secret(tagged("Session", owner + b"".join(recipients)))
+    boxes = _get_box_encoder(owner)(session, tuple(recipients))
+
     secret = derive_update_secret(session, context, nonce)
-    keys = UpdateKeys(nonce, compute_check(secret, context), _get_box_encoder(owner)(session, tuple(recipients)))
-    encrypted = for_each(places, lambda index: encrypt_chunk(secret, context, index, chunks[index]))
+    keys = UpdateKeys(nonce, compute_check(secret, context), boxes)
+    encrypted = for_each(indices, lambda index: encrypt_chunk(secret, context, index, chunks[index]))
     return (b"".join(keys), *encrypted)
 
 
@@ -80,9 +92,11 @@ class _Session(NamedTuple):
 class PayloadReader:
     """Reads the payloads of one chain.
 
-    ``keys`` are signing keys of validators, which read updates from before their first reading key. ``secrets`` are the
-    secrets of single updates, by update id, that a validator stored or gave to an auditor. ``stores`` are those of a
-    validator whose reading key changes.
+    Args:
+        genesis: The chain, which says whether payloads are encrypted.
+        keys: Signing keys of validators, which read updates from before their first reading key.
+        secrets: The secrets of single updates, by update id, that a validator stored or gave to an auditor.
+        stores: Those of a validator whose reading key changes. They also receive each secret that a key opens.
     """
 
     def __init__(
@@ -101,25 +115,37 @@ class PayloadReader:
     def read(self, payload: Payload, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the chunks of an update as its trainer encoded them.
 
-        A validator that judges an update gives its ``recipients``: the reading keys of all validators (PRIV-6). Without
-        them, the update must have been accepted by a quorum.
+        Args:
+            payload: The update as it was published.
+            recipients: The reading keys of all validators, which a validator gives when it judges the update (PRIV-6).
+                Without them, the update must have been accepted by a quorum.
 
-        **Raises** PayloadFault (``bad_keys``) if the trainer did not give the same secret to all ``recipients``, and
-        NotFoundError if there is no key for this update.
+        Raises:
+            PayloadFault: ``bad_keys`` if the trainer did not give the same secret to all ``recipients``.
+            NotFoundError: If there is no key for this update.
         """
         if self._genesis.params.payloads == "open":
             return payload.chunks
+
         chunks = _DecryptedChunks(payload.chunks, self.find_secret(payload, recipients), get_context(payload))
         # Updates in memory are decrypted only once, although validators read them twice: to score, and to aggregate.
         return chunks if isinstance(payload.chunks, LazyChunks) else chunks[:]
 
     def find_secret(self, payload: Payload, recipients: Sequence[bytes] = ()) -> bytes:
-        """Return the secret of an encrypted update. **Raises** PayloadFault, NotFoundError; see ``read``."""
+        """Return the secret of an encrypted update. The arguments are those of ``read``.
+
+        Raises:
+            PayloadFault: ``bad_keys`` if the trainer did not give the same secret to all ``recipients``.
+            NotFoundError: If there is no key for this update.
+        """
         keys = split_keys(payload.chunks[0] if payload.chunks else b"")
         context = get_context(payload)
+
+        # A validator that judges the update must open the boxes, because it has to check them too.
         known = None if recipients else self._secrets.get(compute_update_id(payload.header))
         if known is not None and compute_check(known, context) == keys.check:
             return known
+
         session = self._find_session(keys.boxes, context[:_SESSION_CONTEXT_BYTES], tuple(recipients))
         secret = None if session is None else derive_update_secret(session, context, keys.nonce)
         if secret is None or compute_check(secret, context) != keys.check:
@@ -130,6 +156,7 @@ class PayloadReader:
                 f"Update {update} is encrypted, and there is no key for it; use the secrets that one of the chain's "
                 "validators has stored."
             )
+
         if self._stores is not None and self._stores.secrets is not None:
             self._stores.secrets.put(payload.header, secret)
         return secret
@@ -143,19 +170,25 @@ class PayloadReader:
 
     def _list_keys(self) -> list[Identity]:
         """Return all keys. They are loaded again each time, because a deleted key must not stay in memory."""
-        return [*([] if self._stores is None else self._stores.keys.load()), *self._keys]
+        reading_keys = [] if self._stores is None else self._stores.keys.load()
+        return [*reading_keys, *self._keys]
 
     def _find_session(self, boxes: bytes, owner: bytes, recipients: tuple[bytes, ...]) -> bytes | None:
-        """Return the secret in the own box, or None if there is no key for it. **Raises** PayloadFault."""
+        """Return the session secret in this reader's box, or None if there is no key for it."""
         known = self._sessions.get(owner)
-        if known is not None and known.boxes == boxes and recipients in ((), known.recipients):
+        if known is not None and known.boxes == boxes and (not recipients or recipients == known.recipients):
             return known.secret
+
         for reader in self._list_keys():
-            secret = None
             if not recipients:
                 secret = open_box(boxes, owner, reader, self._genesis.validators)
-            elif reader.public_key in recipients and not (secret := unwrap_secret(boxes, owner, recipients, reader)):
-                raise PayloadFault("bad_keys", "the trainer did not give the same secret to every validator")
+            elif reader.public_key in recipients:
+                secret = unwrap_secret(boxes, owner, recipients, reader)
+                if not secret:
+                    raise PayloadFault("bad_keys", "the trainer did not give the same secret to every validator")
+            else:
+                continue
+
             if secret is not None:
                 self._sessions[owner] = _Session(secret, boxes, recipients, reader.public_key)
                 return secret

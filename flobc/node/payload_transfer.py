@@ -15,6 +15,7 @@ import logging
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from flobc.errors import RemoteProtocolError
 from flobc.ports.scheduler import Scheduler
@@ -43,13 +44,20 @@ MAX_OPEN_UPDATES = 8
 """How many incomplete updates of one trainer a receiver keeps. If there are more, it drops the oldest."""
 MAX_FINISHED_UPDATES = 64
 """How many delivered updates of one trainer a receiver remembers, so that it does not deliver them twice."""
+MAX_VARIANTS = 2
+"""How many different updates with the same trainer, base height and k a receiver accepts."""
+RETRY_MS = 2_000
+
+logger = logging.getLogger(__name__)
 
 
 def build_records(payload: Payload) -> Iterator[bytes]:
     """Yield the records that carry a payload, in the order in which to send them."""
     yield encode_record(payload.header)
+
     update = compute_update_id(payload.header)
-    hashes = [leaf_hash(digest) for digest in payload.chunk_digests or map(chunk_digest, payload.chunks)]
+    digests = payload.chunk_digests or map(chunk_digest, payload.chunks)
+    hashes = [leaf_hash(digest) for digest in digests]
     for index, proof in enumerate(proofs_from_hashes(hashes)):
         yield encode_record(UpdateChunk(update, index, proof, payload.chunks[index]))
 
@@ -71,9 +79,9 @@ class Assembler:
 
     def __init__(self, wants: Callable[[UpdateHeader], bool]) -> None:
         self._wants = wants
-        self._open: dict[bytes, OrderedDict[bytes, _Unfinished]] = {}
-        self._trainers: dict[bytes, bytes] = {}
-        self._finished: dict[bytes, deque[bytes]] = {}
+        self._open: dict[bytes, OrderedDict[bytes, _Unfinished]] = {}  # by trainer, then by update id
+        self._trainers: dict[bytes, bytes] = {}  # of each open update
+        self._finished: dict[bytes, deque[bytes]] = {}  # update ids by trainer
 
     def take(self, record: UpdateHeader | UpdateChunk) -> Payload | None:
         """Add a record. Return the payload that this record completes, or None."""
@@ -97,6 +105,7 @@ class Assembler:
         update = compute_update_id(header)
         if update in self._trainers or update in self._finished.get(header.trainer, ()) or not self._wants(header):
             return None
+
         queue = self._open.setdefault(header.trainer, OrderedDict())
         queue[update] = _Unfinished(header)
         self._trainers[update] = header.trainer
@@ -109,9 +118,11 @@ class Assembler:
         fits = item.size_bytes + len(chunk.payload) <= header.size_bytes
         if chunk.index in item.chunks or not fits:
             return None
+
         leaf = chunk_digest(chunk.payload)
         if not verify_inclusion(leaf, chunk.index, header.num_chunks, chunk.proof, header.payload_root):
             return None
+
         item.chunks[chunk.index] = chunk.payload
         item.size_bytes += len(chunk.payload)
         return self._finish(item, chunk.update)
@@ -120,34 +131,42 @@ class Assembler:
         header = item.header
         if len(item.chunks) < header.num_chunks:
             return None
+
         self._forget(header.trainer, update)
         if item.size_bytes != header.size_bytes:
             return None
+
         self._finished.setdefault(header.trainer, deque(maxlen=MAX_FINISHED_UPDATES)).append(update)
         return Payload(header, tuple(item.chunks[index] for index in range(header.num_chunks)))
 
     def _forget(self, trainer: bytes, update: bytes) -> None:
         queue = self._open[trainer]
-        del queue[update], self._trainers[update]
+        del queue[update]
+        del self._trainers[update]
         if not queue:
             del self._open[trainer]
 
 
-RETRY_MS = 2_000
-MAX_VARIANTS = 2
+class _Begun(NamedTuple):
+    """An update whose header has arrived, and where that header is in the topic."""
 
-logger = logging.getLogger(__name__)
+    header: UpdateHeader
+    partition: int
+    offset: int
 
 
 class Receiver:
     """Receives payloads from the updates topic. All its methods run on the loop.
 
-    - ``wants``: returns whether an update is needed now or after a restart.
-    - ``deliver``: called with the headers of updates whose payloads are stored, in the order of their arrival.
-    - ``relay``: called with each request of a member. A Presence waits while a payload of its trainer is being stored.
-    - ``on_begun``: called with each update's first record.
+    It ignores all records but updates and requests, because anyone may write to this topic.
 
-    All other records are ignored, because anyone may write to this topic.
+    Args:
+        payloads: Stores each complete payload.
+        scheduler: Runs the jobs that store.
+        wants: Returns whether an update is needed now or after a restart.
+        deliver: Called with the headers of updates whose payloads are stored, in the order of their arrival.
+        relay: Called with each request of a member. A Presence waits while a payload of its trainer is being stored.
+        on_begun: Called with each update's id and its first record.
     """
 
     def __init__(
@@ -165,9 +184,10 @@ class Receiver:
         self._deliver = deliver
         self._relay = relay
         self._on_begun = on_begun
+
         self._assembler = Assembler(lambda _: True)  # ``_take_part`` asks ``wants`` first
-        self._next: dict[int, int] = {}
-        self._begun: dict[bytes, tuple[UpdateHeader, int, int]] = {}
+        self._next_offsets: dict[int, int] = {}  # by partition
+        self._begun: dict[bytes, _Begun] = {}
         self._stored: set[bytes] = set()
         self._variants: dict[bytes, set[bytes]] = {}
         self._storing: dict[bytes, list[Presence]] = {}  # by trainer: what waits for its payload
@@ -176,18 +196,22 @@ class Receiver:
         """Process records of the topic. The payloads that they complete are stored in one job."""
         complete: list[Payload] = []
         for entry in entries:
-            self._next[entry.partition] = entry.offset + 1
+            self._next_offsets[entry.partition] = entry.offset + 1
             try:
                 record = decode_record(entry.value)
             except RemoteProtocolError as error:
                 logger.debug("ignored a record of the updates topic: %s", error)
                 continue
+
             if isinstance(record, Presence) and record.trainer in self._storing:
                 self._storing[record.trainer].append(record)
             elif isinstance(record, Request):
                 self._relay(record)
-            elif isinstance(record, UpdateHeader | UpdateChunk) and (payload := self._take_part(record, entry)):
-                complete.append(payload)
+            elif isinstance(record, UpdateHeader | UpdateChunk):
+                payload = self._take_part(record, entry)
+                if payload is not None:
+                    complete.append(payload)
+
         if complete:
             self._store(complete)
 
@@ -195,12 +219,15 @@ class Receiver:
         """Drop all updates that ``wants`` no longer accepts."""
         self._assembler.keep_only(self._wants)
         self._begun = {
-            update: begun for update, begun in self._begun.items() if self._is_held(update) and self._wants(begun[0])
+            update: begun
+            for update, begun in self._begun.items()
+            if self._is_held(update) and self._wants(begun.header)
         }
         self._stored &= self._begun.keys()
+
         self._variants = {}
-        for update, (header, _, _) in self._begun.items():
-            self._variants.setdefault(build_identity_key(header), set()).add(update)
+        for update, begun in self._begun.items():
+            self._variants.setdefault(build_identity_key(begun.header), set()).add(update)
 
     def get_positions(self) -> dict[int, int]:
         """Return the offsets, by partition, from which to read again after a restart.
@@ -209,10 +236,10 @@ class Receiver:
         stored. A power failure can damage stored payloads that were not flushed to disk, and it can hit all validators
         at once.
         """
-        positions = dict(self._next)
-        for update, (_, partition, offset) in self._begun.items():
+        positions = dict(self._next_offsets)
+        for update, begun in self._begun.items():
             if self._is_held(update):
-                positions[partition] = min(positions[partition], offset)
+                positions[begun.partition] = min(positions[begun.partition], begun.offset)
         return positions
 
     def _is_held(self, update: bytes) -> bool:
@@ -230,28 +257,37 @@ class Receiver:
         return compute_update_id(header) not in variants
 
     def _take_part(self, record: UpdateHeader | UpdateChunk, entry: Entry) -> Payload | None:
+        """Add a header or a chunk. Return the payload that it completes, or None."""
         if isinstance(record, UpdateHeader) and (not self._wants(record) or self._is_one_too_many(record)):
             return None
         payload = self._assembler.take(record)
+
         if isinstance(record, UpdateHeader):
             update = compute_update_id(record)
-            if update not in self._begun and (self._assembler.is_open(update) or payload is not None):
-                self._begun[update] = (record, entry.partition, entry.offset)
+            is_accepted = self._assembler.is_open(update) or payload is not None
+            if is_accepted and update not in self._begun:
+                self._begun[update] = _Begun(record, entry.partition, entry.offset)
                 self._on_begun(update, entry)
+
         if payload is not None:
             self._stored.add(compute_update_id(payload.header))
             self._storing.setdefault(payload.header.trainer, [])
         return payload
 
     def _store(self, payloads: list[Payload]) -> None:
-        def finish(kept: list[bool]) -> None:
-            pairs = list(zip(payloads, kept, strict=True))
-            self._deliver([payload.header for payload, is_kept in pairs if is_kept])
-            if left := [payload for payload, is_kept in pairs if not is_kept and self._wants(payload.header)]:
-                self._scheduler.call_later(RETRY_MS, lambda: self._store(left))
+        """Store payloads on a worker, and deliver them. If the disk fails, try again while they are wanted."""
+
+        def finish(are_stored: list[bool]) -> None:
+            outcomes = list(zip(payloads, are_stored, strict=True))
+            self._deliver([payload.header for payload, is_stored in outcomes if is_stored])
+
+            failed = [payload for payload, is_stored in outcomes if not is_stored and self._wants(payload.header)]
+            if failed:
+                self._scheduler.call_later(RETRY_MS, lambda: self._store(failed))
+
             for payload in payloads:
-                for record in self._storing.pop(payload.header.trainer, ()):
-                    self._relay(record)
+                for presence in self._storing.pop(payload.header.trainer, ()):
+                    self._relay(presence)
 
         self._scheduler.submit("store", lambda: list(map(self._put, payloads)), 0, finish)
 

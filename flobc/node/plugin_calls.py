@@ -47,19 +47,28 @@ class PluginRound:
         return join_pages([self.load(digest) for digest in self.parent.rule_state])
 
     def describe(self, rows: UpdateRows, indices: Sequence[int], *, is_scored: bool) -> dict[str, Any]:
-        """Return the values of a context. ``rows`` were made from the decisions at ``indices``."""
+        """Return the values of a plug-in's ``Context``, with the updates in the order of their trainers.
+
+        Args:
+            rows: The decoded updates.
+            indices: The positions in the round's body of the decisions from which ``rows`` were made.
+            is_scored: Whether the plug-in may see the updates' scores.
+        """
         updates = describe_updates(self.params, self.body, is_scored=is_scored)
-        by_row = [indices[position] for position in rows.positions]
-        order = sorted(range(len(by_row)), key=lambda row: updates[by_row[row]].trainer)
-        decisions = [self.body.decisions[by_row[row]] for row in order]
+        index_of_row = [indices[position] for position in rows.positions]
+        row_order = sorted(range(len(index_of_row)), key=lambda row: updates[index_of_row[row]].trainer)
+        ordered_indices = [index_of_row[row] for row in row_order]
+
+        decisions = [self.body.decisions[index] for index in ordered_indices]
         weights = np.array([item.weight for item in decisions], np.float64)
         seed = hashlib.sha256(tagged("RuleSeed", b"".join(item.update for item in decisions))).digest()
+
         return {
             "round": self.parent.height + 1,
-            "updates": tuple(updates[by_row[row]] for row in order),
+            "updates": tuple(updates[index] for index in ordered_indices),
             "seed": int.from_bytes(seed[:4]),
             "model": view_read_only(self.model),
-            "vectors": rows.read_matrix(order),
+            "vectors": rows.read_matrix(row_order),
             "weights": weights / (weights.sum() or 1),
         }
 
@@ -67,56 +76,90 @@ class PluginRound:
 class PluginAggregator:
     """A user's aggregation rule, as ``RuleSpec.plugin`` for one round. After the call, ``pages`` has its new state."""
 
-    def __init__(self, given: PluginRound) -> None:
-        self._round = given
+    def __init__(self, plugin_round: PluginRound) -> None:
+        self._round = plugin_round
         self.pages: list[Vector] = []
 
     def __call__(self, rows: UpdateRows) -> Float32s | list[int] | None:
-        """Return the aggregate (D,), a new weight for each row, or None. **Raises** UsageError."""
-        given = self._round
-        name = given.params.aggregation.rule
-        decisions = given.body.decisions
+        """Return the aggregate (D,), a new weight for each row, or None.
+
+        Raises:
+            UsageError: If the rule fails, or its result or its state is invalid.
+        """
+        params = self._round.params
+        model = self._round.model
+        decisions = self._round.body.decisions
         indices = [index for index, item in enumerate(decisions) if item.is_aggregated]
-        # Joint scores follow from this rule's result.
-        context = Context(**given.describe(rows, indices, is_scored=given.params.scoring.mode != "joint"))
-        max_bytes = (MAX_TRAINERS - len(indices)) // _UPDATES_PER_PAGE * given.model.nbytes
-        result, state = aggregate_by_plugin(name, context, given.read_state(), max_bytes)
-        self.pages = _cut_pages(state, len(given.model))
+
+        is_scored = params.scoring.mode != "joint"  # joint scores follow from this rule's result
+        context = Context(**self._round.describe(rows, indices, is_scored=is_scored))
+        max_bytes = (MAX_TRAINERS - len(indices)) // _UPDATES_PER_PAGE * model.nbytes
+        result, state = aggregate_by_plugin(params.aggregation.rule, context, self._round.read_state(), max_bytes)
+        self.pages = _cut_pages(state, len(model))
+
         if not isinstance(result, dict):
             return result
-        return [math.floor(rows.mass * result[decisions[indices[at]].trainer]) for at in rows.positions]
+        trainers = [decisions[indices[position]].trainer for position in rows.positions]
+        return [math.floor(rows.mass * result[trainer]) for trainer in trainers]
 
 
 def aggregate_by_plugin(
     name: str, context: Context, state: bytes, max_bytes: int
 ) -> tuple[Float32s | dict[bytes, float] | None, bytes]:
-    """Return a rule's checked result and its new state. Weights sum to at most 1. **Raises** UsageError."""
+    """Call a user's aggregation rule, and check what it returns (AGG-36).
+
+    Args:
+        name: The rule's name in the chain's params.
+        context: What the rule gets.
+        state: Its encoded state before the round.
+        max_bytes: The largest size of its new state.
+
+    Returns:
+        The result and the new state. The result is None, a vector like one update, or a weight for each trainer. The
+        weights sum to at most 1.
+
+    Raises:
+        UsageError: If the rule fails, or its result or its state is invalid.
+    """
     trainers = [update.trainer for update in context.updates]
     size = context.vectors.shape[1]
     result, state = call_rule(name, context, state, max_bytes)
+
+    if result is None:
+        return None, state
     if not isinstance(result, Mapping):
-        return None if result is None else _read_finite(name, result, size, "like one update"), state
+        return _read_finite(name, result, size, "like one update"), state
+
     if not result.keys() <= set(trainers):
         raise build_rule_error(name, "returned a dictionary whose keys are not the trainers of its updates")
     listed = [result.get(trainer, 0) for trainer in trainers]
     weights = _read_finite(name, listed, len(trainers), "with a weight for each trainer").tolist()
+
     total = max(math.fsum(weights), 1)
     if min(weights) < 0 or total > 1 + _ROUNDING:
         raise build_rule_error(name, "returned weights that are negative, or whose sum is above 1")
     return {trainer: weight / total for trainer, weight in zip(trainers, weights, strict=True)}, state
 
 
-def score_by_plugin(given: PluginRound, rows: UpdateRows, **own: Any) -> tuple[int, ...]:
-    """Return the score of each scored update in 1e-6. ``own`` is the context's part from the validator's data.
+def score_by_plugin(plugin_round: PluginRound, rows: UpdateRows, **own: Any) -> tuple[int, ...]:
+    """Call a user's scoring function, and return the score of each scored update in 1e-6 (JOINT-11).
 
-    **Raises** UsageError.
+    Args:
+        plugin_round: The round, whose params name the function.
+        rows: Its scored updates.
+        **own: The part of the context that comes from the validator's data.
+
+    Raises:
+        UsageError: If the function fails, or does not return one number for each update.
     """
-    name = given.params.scoring.mode
-    scored = given.body.scored
-    context = Context(**given.describe(rows, scored, is_scored=False), **own)
+    name = plugin_round.params.scoring.mode
+    scored = plugin_round.body.scored
+    context = Context(**plugin_round.describe(rows, scored, is_scored=False), **own)
     trainers = [update.trainer for update in context.updates]
-    result, _ = call_rule(name, context, given.read_state(), owner=given.params.aggregation.rule)
+
+    result, _ = call_rule(name, context, plugin_round.read_state(), owner=plugin_round.params.aggregation.rule)
     scores = _read_numbers(name, result, np.float64, len(scored), "with a score for each update")
+
     # Any trainer can send an update whose loss is huge or NaN, and that must not end the chain.
     limit = MAX_PLUGIN_SCORE // PPM
     if not (np.abs(scores) <= limit).all():
@@ -124,12 +167,20 @@ def score_by_plugin(given: PluginRound, rows: UpdateRows, **own: Any) -> tuple[i
             f"The rule {name.partition('#')[0]} gave a score that is cut off at +-{limit}; NaN counts as -{limit}."
         )
         scores = np.clip(np.nan_to_num(scores, nan=-limit), -limit, limit)
+
     by_trainer = dict(zip(trainers, scores.tolist(), strict=True))
-    return tuple(round(by_trainer[given.body.decisions[index].trainer] * PPM) for index in scored)
+    return tuple(round(by_trainer[plugin_round.body.decisions[index].trainer] * PPM) for index in scored)
 
 
 def build_train(task: Task, own: Examples, settings: TrainSettings, seed: int) -> Callable[..., Vector]:
-    """Return ``Context.train`` for a node with the examples ``own``."""
+    """Return the function ``Context.train`` of one node.
+
+    Args:
+        task: Trains the model that a plug-in passes.
+        own: The node's examples, which are used unless the plug-in passes others.
+        settings: The settings in force, which the plug-in may change by keyword.
+        seed: The seed of every such training.
+    """
 
     def train(model: Vector, examples: Examples = own, **changes: Any) -> Vector:
         if "steps" in changes or "epochs" in changes:  # each replaces the other
@@ -147,7 +198,7 @@ def view_read_only(array: Float32s) -> Float32s:
 
 
 def _read_numbers(name: str, result: object, dtype: type, size: int, meaning: str) -> Any:
-    """Return a rule's result as a new array of the shape (size,). **Raises** UsageError."""
+    """Return a rule's result as a new array of the shape (size,), or raise UsageError."""
     try:
         with np.errstate(over="ignore"):
             numbers: Any = np.array(np.asarray(result).astype(dtype, casting="same_kind"), order="C")

@@ -27,7 +27,8 @@ def compute_updates_window_s(sync: SyncParams) -> float | None:
     round that decides about it, and ``LINGERING_ROUNDS`` more. If the chain stalls, validators need the update for
     longer. Trainers then publish it again from their spools.
     """
-    stale_rounds = 0 if get_scheme(sync).is_lockstep and not sync.late_at_full_weight else sync.max_staleness
+    accepts_late = not get_scheme(sync).is_lockstep or sync.late_at_full_weight
+    stale_rounds = sync.max_staleness if accepts_late else 0
     if stale_rounds >= UNBOUNDED_STALENESS:
         return None
     return (stale_rounds + 1 + LINGERING_ROUNDS) * LONGEST_ROUND_PERIODS * sync.round_timeout_ms / 1000
@@ -72,8 +73,8 @@ class Retention:
         self._models = {0: initial_model}
         self._moments: dict[int, tuple[bytes, ...]] = {}
         self._steps: deque[bytes] = deque(maxlen=kept_steps)
-        self._open: dict[bytes, int] = {}
-        self._settled: deque[set[bytes]] = deque()
+        self._open: dict[bytes, int] = {}  # the base height of each update that is not settled
+        self._settled: deque[set[bytes]] = deque()  # the updates that each of the newest blocks settled
 
     @property
     def models(self) -> frozenset[bytes]:
@@ -108,10 +109,13 @@ class Retention:
             return base > height or is_base_allowed(sync, base, height)
 
         self._drop_models(state)
+
+        # An update is settled when a block has decided about it, or when its base has become too old.
         settled = {decision.update for decision in state.head.body.decisions}
         settled |= {update for update, base in self._open.items() if not is_allowed(base)}
         for update in settled:
             self._open.pop(update, None)
+
         self._settled.append(settled)
         if len(self._settled) > LINGERING_ROUNDS:
             self._drop_updates(self._settled.popleft())
@@ -121,12 +125,15 @@ class Retention:
         oldest = height
         if self._serves_trainers:
             oldest = find_oldest_open_base(state.params, state.core.trainers.values(), height)
+
         # The model before a base shows the last step.
         kept = {at: model for at, model in self._models.items() if at >= oldest - 1 or at in (0, self._best_height)}
         self._models = kept | state.core.base_models
         # A validator that is one block behind still asks for the moments of the block before the newest.
         self._moments = {at: moments for at, moments in self._moments.items() if at >= height - 1}
-        self._caches.keep_models(frozenset(self._models.values()).union(self._steps, *self._moments.values()))
+
+        needed = frozenset(self._models.values()).union(self._steps, *self._moments.values())
+        self._caches.keep_models(needed)
 
     def _drop_updates(self, updates: set[bytes]) -> None:
         self._caches.drop_updates(updates)

@@ -54,25 +54,39 @@ def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
 
 
 def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tuple[str, str] | None:
-    """Return why no payloads can give this block's result, as (rule id, reason), or None if some can (AGG-33)."""
+    """Check a block's result as far as that is possible without its payloads (AGG-33).
+
+    Args:
+        params: The params of the block's round.
+        parent: The header of the block before it.
+        block: The block, with its body.
+
+    Returns:
+        The id of the broken rule and the reason why no payloads can give this result, or None if some can.
+    """
+    if any(not item.is_aggregated and (item.share or item.treatment) for item in block.body.decisions):
+        return "AGG-33", "an update that the aggregation rule did not get has a share"
+
     inputs = get_inputs(block.body)
     result = block.result
     restart = block.header.restart
-    if any(not item.is_aggregated and (item.share or item.treatment) for item in block.body.decisions):
-        return "AGG-33", "an update that the aggregation rule did not get has a share"
     if not inputs:
         is_unchanged = result == build_unchanged_result(parent, restart=restart)
         return None if is_unchanged else ("AGG-45", "the block has no update, but changes the model or the optimiser")
+
     state = get_optimizer_state(params, parent, restart=restart)
     moments = 0 if state is None else MOMENTS[params.optimizer.name]
     steps = state.steps + 1 if state is not None and moments else 0
-    if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
+    if result.optimizer.steps != steps or len(result.optimizer.moments) != moments:
         return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
-    has_residual = params.codec in CODECS_WITH_RESIDUAL and not restart
-    if result.model_step is None or (result.optimizer.residual is not None) != has_residual:
-        return "AGG-50", f"the block must name its step, and {'a' if has_residual else 'no'} residual"
+
+    needs_residual = params.codec in CODECS_WITH_RESIDUAL and not restart
+    has_residual = result.optimizer.residual is not None
+    if result.model_step is None or has_residual != needs_residual:
+        return "AGG-50", f"the block must name its step, and {'a' if needs_residual else 'no'} residual"
     if result.rule_state and params.aggregation.rule in RULES:
         return "AGG-54", "only a plug-in rule has a state"
+
     treatments = tuple(cast(TreatmentName, item.name.lower()) for item in result.treatments)
     is_possible = are_shares_possible(
         build_rule_spec(params.aggregation, len(inputs)),

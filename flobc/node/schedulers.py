@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -37,15 +37,21 @@ class VirtualScheduler:
     """A discrete-event loop. Events at the same time are handled in the order of their submission.
 
     Workers take the job that is due first, because the loop waits for its result. If the last job of a kind was short,
-    the loop itself runs the next jobs of that kind when they are due. It never runs the kinds in ``waiting``: they wait
-    for other processes, so they would block the loop for long, although they need little CPU time here.
+    the loop itself runs the next jobs of that kind when they are due.
+
+    Args:
+        executor: Runs the jobs.
+        waiting: The kinds of jobs that the loop never runs itself. They wait for other processes, so they would block
+            the loop for long, although they need little CPU time here.
     """
 
     def __init__(self, executor: ThreadPoolExecutor, waiting: Collection[str] = ()) -> None:
         self._executor = executor
         self._waiting = waiting
+
         self._now_ms = 0
         self._order = itertools.count()
+        # Both are ordered by due time, and then by the order of submission. A timer is an event without a job.
         self._events: list[tuple[int, int, _Job | None, Callable[..., None]]] = []
         self._jobs: queue.PriorityQueue[tuple[int, int, _Job]] = queue.PriorityQueue()
         self._cpu_s: dict[str, float] = {}
@@ -57,12 +63,14 @@ class VirtualScheduler:
 
     def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Schedule a job; its result arrives after ``duration_ms`` of virtual time."""
-        short = kind not in self._waiting and self._cpu_s.get(kind, HANDOVER_S) < HANDOVER_S
-        job = _Job(kind, work, None if short else Future())
+        is_short = kind not in self._waiting and self._cpu_s.get(kind, HANDOVER_S) < HANDOVER_S
+        job = _Job(kind, work, None if is_short else Future())
+
         due_ms = self._now_ms + duration_ms
         order = next(self._order)
         heapq.heappush(self._events, (due_ms, order, job, done))
-        if not short:
+
+        if not is_short:
             self._jobs.put((due_ms, order, job))
             self._executor.submit(self._do_next)
 
@@ -94,12 +102,21 @@ class VirtualScheduler:
         while not finished():
             if not self._events:
                 return False
+
             self._now_ms, _, job, callback = heapq.heappop(self._events)
             if job is None:
                 callback()
+            elif job.future is None:
+                callback(self._do(job))
             else:
-                callback(self._do(job) if job.future is None else job.future.result())
+                callback(job.future.result())
         return True
+
+
+class _Timer(NamedTuple):
+    due_ms: int
+    order: int
+    callback: Callable[[], None]
 
 
 class WallScheduler:
@@ -126,7 +143,7 @@ class WallScheduler:
 
         self._start_s = time.monotonic()
         self._order = itertools.count()
-        self._timers: list[tuple[int, int, Callable[[], None]]] = []
+        self._timers: list[_Timer] = []  # a heap
         self._ready: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         self._running: Counter[str] = Counter()
 
@@ -155,7 +172,8 @@ class WallScheduler:
             done(future.result())
 
         context = contextvars.copy_context()  # the job belongs to the trace in which it was submitted
-        self._executor.submit(context.run, do).add_done_callback(lambda future: self._ready.put(lambda: finish(future)))
+        submitted = self._executor.submit(context.run, do)
+        submitted.add_done_callback(lambda future: self.post(lambda: finish(future)))
 
     def post(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` on the loop as soon as possible. Any thread may call this."""
@@ -163,25 +181,27 @@ class WallScheduler:
 
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:
         """Call ``callback`` after ``delay_ms`` of real time."""
-        heapq.heappush(self._timers, (self.now_ms + delay_ms, next(self._order), callback))
+        heapq.heappush(self._timers, _Timer(self.now_ms + delay_ms, next(self._order), callback))
 
     def run_until(self, finished: Callable[[], bool]) -> bool:
         """Handle results and timers as they arrive."""
         while not finished():
             if not (self._running.total() or self._timers or self._attended):
                 return False
+
             wait_s = self._POLL_S
             if self._timers:
-                wait_s = min(wait_s, max(0.0, (self._timers[0][0] - self.now_ms) / 1000))
+                wait_s = min(wait_s, max(0.0, (self._timers[0].due_ms - self.now_ms) / 1000))
+
             try:
                 callback = self._ready.get(timeout=wait_s)
             except queue.Empty:
-                self._fire_timers()
-                continue
-            callback()
+                pass
+            else:
+                callback()
             self._fire_timers()
         return True
 
     def _fire_timers(self) -> None:
-        while self._timers and self._timers[0][0] <= self.now_ms:
-            heapq.heappop(self._timers)[2]()
+        while self._timers and self._timers[0].due_ms <= self.now_ms:
+            heapq.heappop(self._timers).callback()

@@ -27,7 +27,18 @@ def derive_seed(seed: int, *labels: object) -> int:
 
 @dataclass(frozen=True)
 class Durations:
-    """Mean duration of each kind of work in virtual milliseconds. Single durations vary by up to ``spread_ppm``."""
+    """How long each kind of work takes on average, on the virtual clock.
+
+    Attributes:
+        seed: The run's seed, from which each single duration is drawn.
+        train_ms: One local training.
+        spread_ppm: The largest share by which a single duration differs from its mean.
+        score_ms: Scoring one update alone.
+        evaluate_ms: Evaluating one certified model.
+        aggregate_ms: The fixed part of turning a closed round into a block.
+        per_update_us: What each update adds to that.
+        per_validator_us: What each validator adds to that.
+    """
 
     seed: int
     train_ms: int = 1_000
@@ -39,7 +50,7 @@ class Durations:
     per_validator_us: int = 0
 
     def compute_aggregate_ms(self, updates: int, validators: int) -> int:
-        """Return the mean time in which a closed round with so many updates and validators becomes a block."""
+        """Return the mean time in which a closed round with this many updates and validators becomes a block."""
         return self.aggregate_ms + (updates * self.per_update_us + validators * self.per_validator_us) // 1000
 
     def draw(self, mean_ms: int, *labels: object) -> int:

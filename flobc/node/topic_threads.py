@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
+from typing import NamedTuple
 
 from flobc.errors import FlobcError, TransientError
 from flobc.ports.scheduler import Scheduler
@@ -18,6 +19,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader, read_record, verify_message
 
 POLL_S = 0.5
+READ_S = 1.0
 MAX_WAITING_BATCHES = 8
 """If this many batches wait for the loop, the reader pauses.
 
@@ -61,9 +63,16 @@ def compute_log_pause_s(state: ChainState) -> float:
 class TopicReader:
     """Reads a topic on its own thread and passes batches of records to the loop.
 
-    While the topic is unreachable, the reader retries. Errors that no retry can fix go to ``on_failure``. After each
-    batch, the reader pauses, so that more records arrive with the next one. Fewer, larger batches need less CPU time on
-    both sides. ``get_pause_s`` is called on the reader's thread, also during the pause, which it can so shorten.
+    While the topic is unreachable, the reader retries. After each batch, it pauses, so that more records arrive with
+    the next one. Fewer, larger batches need less CPU time on both sides.
+
+    Args:
+        topic: The topic, which no other thread may read.
+        scheduler: The loop on which ``take`` and ``on_failure`` are called.
+        take: Gets each batch of records.
+        on_failure: Gets an error that no retry can fix. The reader then ends.
+        get_pause_s: Returns how long to pause. It is called on the reader's thread, also during the pause, which it
+            can so shorten.
     """
 
     def __init__(
@@ -79,10 +88,11 @@ class TopicReader:
         self._take = take
         self._on_failure = on_failure
         self._get_pause_s = get_pause_s
+
         self._on_ends: Callable[[Mapping[int, int]], None] | None = None
         self._room = threading.Semaphore(MAX_WAITING_BATCHES)
         self._stopping = threading.Event()
-        self._pass = 0
+        self._generation = 0  # how often the reader was rewound
         self._reads = 0
         self._is_reading = False
         self._choose: Callable[[], Mapping[int, int]] = dict
@@ -108,7 +118,7 @@ class TopicReader:
         which returns the offsets by partition. It may raise the same errors as the topic.
         """
         self._choose = choose
-        self._pass += 1
+        self._generation += 1
 
     def stop(self, timeout_s: float) -> None:
         """Stop reading, if it has begun. Batches already read are still delivered if the loop keeps running."""
@@ -118,16 +128,18 @@ class TopicReader:
             self._thread.join(timeout_s)
 
     def _run(self) -> None:
-        current = 0
+        generation = 0  # the rewind from which this thread reads
         while not self._stopping.is_set():
             try:
                 if self._on_ends is not None:
                     self._scheduler.post(partial(self._on_ends, self._topic.ends()))
                     self._on_ends = None
-                if current != self._pass:
-                    wanted = self._pass
+
+                wanted = self._generation  # read once, because the loop may rewind again during the seek
+                if generation != wanted:
                     self._topic.seek(self._choose())
-                    current = wanted
+                    generation = wanted
+
                 entries = self._read()
             except TransientError as error:
                 logger.warning("%s", error)
@@ -141,9 +153,10 @@ class TopicReader:
                     raise
                 logger.debug("the topic was closed during a read that outlasted the stop", exc_info=True)
                 return
+
             if entries:
                 self._room.acquire()
-                self._scheduler.post(partial(self._give, current, entries))
+                self._scheduler.post(partial(self._deliver, generation, entries))
                 self._pause(entries)
 
     def _pause(self, entries: list[Entry]) -> None:
@@ -155,6 +168,7 @@ class TopicReader:
             or sizes.total() >= LARGE_BATCH_BYTES
             or max(sizes.values()) >= LARGE_PARTITION_BYTES
         )
+
         start_s = time.monotonic()
         part_s = PAUSE_PART_S
         while (left_s := start_s + self._get_pause_s() - time.monotonic()) > 0:
@@ -170,10 +184,18 @@ class TopicReader:
         finally:
             self._is_reading = False
 
-    def _give(self, number: int, entries: list[Entry]) -> None:
+    def _deliver(self, generation: int, entries: list[Entry]) -> None:
+        """Pass a batch to ``take``, unless it was read before the last rewind."""
         self._room.release()
-        if number == self._pass:
+        if generation == self._generation:
             self._take(entries)
+
+
+class _Outgoing(NamedTuple):
+    key: bytes
+    value: bytes
+    traces: Sequence[str]
+    future: Future[None]
 
 
 class Outbox:
@@ -185,14 +207,14 @@ class Outbox:
 
     def __init__(self, topic: Topic) -> None:
         self._topic = topic
-        self._waiting: queue.SimpleQueue[tuple[Future[None], bytes, bytes, Sequence[str]] | None] = queue.SimpleQueue()
+        self._waiting: queue.SimpleQueue[_Outgoing | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="flobc-outbox", daemon=True)
         self._thread.start()
 
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
         """Queue a record and return at once. The future also gets the exceptions that ``Topic.append`` raises."""
         future: Future[None] = Future()
-        self._waiting.put((future, key, value, traces))
+        self._waiting.put(_Outgoing(key, value, traces, future))
         return future
 
     def stop(self, timeout_s: float) -> None:
@@ -202,16 +224,15 @@ class Outbox:
 
     def _run(self) -> None:
         while (item := self._waiting.get()) is not None:
-            future, key, value, traces = item
             try:
-                answer = self._topic.append(key, value, traces)
+                answer = self._topic.append(item.key, item.value, item.traces)
             except FlobcError as error:
-                future.set_exception(error)
+                item.future.set_exception(error)
             else:
-                answer.add_done_callback(lambda done, future=future: _hand_on(done, future))  # type: ignore[misc]
+                answer.add_done_callback(partial(_copy_outcome, item.future))
 
 
-def _hand_on(answer: Future[None], future: Future[None]) -> None:
+def _copy_outcome(future: Future[None], answer: Future[None]) -> None:
     error = answer.exception()
     if error is None:
         future.set_result(None)
@@ -219,43 +240,61 @@ def _hand_on(answer: Future[None], future: Future[None]) -> None:
         future.set_exception(error)
 
 
-READ_S = 1.0
-
-
 def find_last_headers(
     updates: Topic, chain: bytes, trainers: Collection[bytes], stopping: threading.Event
 ) -> dict[bytes, UpdateHeader]:
-    """Return each trainer's header with the highest (base height, k) in the updates topic (ROUND-2).
+    """Search the updates topic for the last update that each of these trainers signed (ROUND-2).
 
     Anyone may write to this topic, so only headers with a valid signature count.
 
-    **Raises** TransientError while the topic is unreachable, and DataError if records disappear while they are being
-    read.
+    Args:
+        updates: The topic, whose read position this moves.
+        chain: The chain's id. Headers of other chains are ignored.
+        trainers: The trainers' public keys.
+        stopping: Ends the search early when it is set.
+
+    Returns:
+        The header with the highest (base height, k), for each trainer that has one.
+
+    Raises:
+        TransientError: While the topic is unreachable.
+        DataError: If records disappear while they are being read.
     """
     ends = updates.ends()
     starts = updates.starts()
     own = {updates.find_partition(trainer) for trainer in trainers}
-    updates.seek({number: end for number, end in ends.items() if number not in own})
-    left = {number for number in own if ends[number] > starts[number]}
-    if left:
-        count = sum(ends[number] - starts[number] for number in left)
+    updates.seek({partition: end for partition, end in ends.items() if partition not in own})
+
+    unread = {partition for partition in own if ends[partition] > starts[partition]}
+    if unread:
+        count = sum(ends[partition] - starts[partition] for partition in unread)
         logger.info("searching %d records of the updates topic for the last signed update", count)
+
     headers: dict[bytes, UpdateHeader] = {}
-    while left and not stopping.is_set():
+    while unread and not stopping.is_set():
         entries = updates.read(READ_S)
-        if not entries and not updates.is_receiving:  # the records may have been deleted meanwhile
-            deleted = {number for number, start in updates.starts().items() if number in left and start >= ends[number]}
-            if deleted:
-                logger.warning("the newest records in partitions %s of the updates topic were deleted", sorted(deleted))
-            left -= deleted
+        if not entries and not updates.is_receiving:
+            unread -= _find_deleted(updates, unread, ends)
+
         for entry in entries:
             if entry.offset + 1 >= ends.get(entry.partition, 0):
-                left.discard(entry.partition)
+                unread.discard(entry.partition)
+
             header = read_record(entry.value)
             if not isinstance(header, UpdateHeader) or header.chain != chain or header.trainer not in trainers:
                 continue
+
             last = headers.get(header.trainer)
             is_higher = last is None or (header.base_height, header.k) > (last.base_height, last.k)
             if is_higher and verify_message(header):
                 headers[header.trainer] = header
     return headers
+
+
+def _find_deleted(updates: Topic, partitions: set[int], ends: Mapping[int, int]) -> set[int]:
+    """Return those of the partitions whose records up to ``ends`` have all been deleted meanwhile."""
+    starts = updates.starts()
+    deleted = {partition for partition in partitions & starts.keys() if starts[partition] >= ends[partition]}
+    if deleted:
+        logger.warning("the newest records in partitions %s of the updates topic were deleted", sorted(deleted))
+    return deleted

@@ -26,6 +26,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
+from typing import NamedTuple
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
@@ -114,11 +115,17 @@ class UpdateMaker:
 class TrainerSpec:
     """One trainer with its number, key and data.
 
-    ``signed`` contains the headers that the trainer signed before a restart. ``join`` is the trainer's request to join
-    the chain, if the genesis does not name the trainer. ``residuals`` stores this trainer's residuals by update id.
-    Without it, there is no error feedback. ``started_ms`` is the Unix time at which a service started. The numbers of
-    its Presence records begin there, so that they are above those of the process that it replaces.
-    ``has_finished`` says whether its script had reached its end before a restart.
+    Attributes:
+        index: Its number, from which the seeds of its trainings follow.
+        identity: Its signing key.
+        shard: Its private examples.
+        signed: The headers that it signed before a restart.
+        join: Its request to join the chain, if the genesis does not name it.
+        residuals: Stores its residuals by update id. Without it, there is no error feedback.
+        maker: Makes and releases its updates. Only experiments replace the honest one.
+        started_ms: The Unix time at which its service started. The numbers of its Presence records begin there, so
+            that they are above those of the process that it replaces.
+        has_finished: Whether its script had reached its end before a restart.
     """
 
     index: int
@@ -153,6 +160,13 @@ class LocalResult:
 _NOTHING = LocalResult(None, None)
 
 
+class _LocalModel(NamedTuple):
+    """The last trained model, from which a further update of the same base continues."""
+
+    base_height: int
+    vector: Vector
+
+
 def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
     """Return the secret from which all noise of one training follows (PRIV-14).
 
@@ -173,16 +187,18 @@ def _get_settings(training: str, base_height: int, first_round: int) -> TrainSet
 
 
 class TrainerNode:
-    """One trainer. All its methods run on the scheduler's loop.
+    """One trainer. All its methods and callbacks run on the scheduler's loop.
 
-    - ``publish``: called with each signed payload.
-    - ``joint``: adds a training to a batch with trainings of other trainers. By default, each training is a separate
-      job.
-    - ``starting``: returns a context manager that is entered around the start of each training, for tracing.
-
-    ``on_clipped`` is called with the number of values that secure aggregation clipped in an update, unless it is 0.
-    ``on_trained`` is called when a training ends. Only this and a new state of the chain need a ``step``.
-    ``on_abandoned`` is called with the height of a base that has become too old before the first update from it.
+    Args:
+        environment: Its copy of the chain's state, and its clock.
+        context: What it shares with the other trainers of its process.
+        spec: Its key and data, and what it remembers from before a restart.
+        publish: Called with each signed payload.
+        add_training: Adds a training to a batch with those of other trainers. By default, each is a separate job.
+        trace_training: Returns a context manager that is entered around the start of each training.
+        on_trained: Called when a training ends. Only this and a new state of the chain need a ``step``.
+        on_abandoned: Called with the height of a base that has become too old before the first update from it.
+        on_clipped: Called with the number of values that secure aggregation clipped in an update, unless it is 0.
     """
 
     def __init__(
@@ -216,18 +232,22 @@ class TrainerNode:
             self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
 
         self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
-        self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
         for header in spec.signed:  # so that no other header with the same base and k is signed (ROUND-2)
             self._remember(header)
+
         self._current: Train | None = None  # the training that runs
+        self._local: _LocalModel | None = None
+        self._diverged_base = -1
+        self._held: list[Payload] = []  # signed updates that the maker has not released yet
+
         # ``step`` skips its work while these two stay the same.
         self._last_seen: tuple[object, object, object] = (None, None, None)
         self._last_inputs: tuple[object, ...] = ()
-        self._diverged_base = -1
-        self._local: tuple[int, Vector] | None = None  # the last trained model and its base, to train on from there
+
         self._residuals = spec.residuals if context.engine.coding.codec.error_feedback else None
+        self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
         self._load_residual: Callable[[], Vector | None] = load_nothing
-        self._held: list[Payload] = []
+
         self._presence: Presence | None = None  # the last one that was sent
         self._has_finished = spec.has_finished
 
@@ -269,21 +289,26 @@ class TrainerNode:
         if state is last_state and self._role is last_role and self._current is last_training:
             return False
         self._last_seen = (state, self._role, self._current)
+
         self._publish_held()
+
         # Most records of the log, such as votes on others' updates, change the state but not this trainer's duties.
         inputs = (*rules.get_duty_inputs(self._role, state), self._current)
         if inputs == self._last_inputs:
             return False
         self._last_inputs = inputs
+
         duties = self._get_duties()
-        if all(self._spec.maker.wants(duty) for duty in duties if isinstance(duty, Train)):
+        is_willing = all(self._spec.maker.wants(duty) for duty in duties if isinstance(duty, Train))
+        if is_willing:
             self._correct_status()
+
         for duty in duties:
             if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
                 record = encode_record(sign(duty.message, self._spec.identity))
                 if self._environment.follower.publish(record):
                     return True
-            if isinstance(duty, Train) and not self.has_finished and self._is_free(duty):
+            if isinstance(duty, Train) and not self.has_finished and self._may_start(duty):
                 self._start(duty)
         return False
 
@@ -295,7 +320,9 @@ class TrainerNode:
         status = Status.BUDGET_SPENT if self.has_finished else status
         if entry is None or (last is not None and (last.height, last.status) == (state.height, status)):
             return
-        number = 1 + max(entry.presence_number, self._spec.started_ms if last is None else last.number)
+
+        last_number = self._spec.started_ms if last is None else last.number
+        number = 1 + max(entry.presence_number, last_number)
         self._presence = Presence(state.chain, self._role.key, state.height, number, status)
         self._environment.follower.publish(encode_record(sign(self._presence, self._spec.identity)))
 
@@ -305,6 +332,7 @@ class TrainerNode:
         entry = state.core.trainers.get(self._role.key)
         if entry is None:
             return
+
         maximum = self._context.max_updates
         has_published = self._role.signed[0] >= state.height
         if self.has_finished:
@@ -320,7 +348,7 @@ class TrainerNode:
         elif entry.status is not Status.PRESENT and may_return(state.params.sync, entry, state.height):
             self.announce(Status.PRESENT)
 
-    def _is_free(self, duty: Train) -> bool:
+    def _may_start(self, duty: Train) -> bool:
         """Return whether the trainer may start this training now.
 
         A running training is abandoned if its base is too old, or if a block already contains an update of this trainer
@@ -328,42 +356,20 @@ class TrainerNode:
         """
         if not self._spec.maker.wants(duty) or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
+
         current = self._current
         return current is None or not rules.is_of_use(self._role, self._state, current.base_height)
 
     def _start(self, duty: Train) -> None:
+        """Start a training on a worker. If another one is running, its result will be ignored."""
         if self._current is not None and self._current.k == 0:
             self._on_abandoned(self._current.base_height)
         self._current = duty
-        environment = self._environment
-        context = self._context
-        spec = self._spec
-        start = None  # from the base; a further update of the same base continues the last training instead
-        if duty.k > 0 and self._local is not None and self._local[0] == duty.base_height:
-            start = self._local[1]
+
         if duty.k == 0:  # updates from one base are cumulative, so all of them start with the same residual
             self._choose_residual()
         state = self._state
-        seed = derive_seed(context.seed, "train", spec.index, duty.base_height, duty.k)
-        key = spec.identity.public_key
-        noise_key = context.noise_key or spec.identity
-        states = context.states
-        first_round = get_protection(state.params).first_training_round
-        training = Training(
-            duty.model,
-            start,
-            spec.shard,
-            _get_settings(state.configuration.training, duty.base_height, first_round),
-            seed,
-            encodes=True,
-            load_residual=self._load_residual,
-            ahead=context.ahead,
-            continues=rules.is_k_wanted(state.params, duty.k + 1),
-            secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
-            state=None if states is None else states.read(spec.index, duty.base_height + 1, duty.k),
-            feedback=context.feedback[: duty.base_height],
-        )
-        training = spec.maker.prepare(training)
+        training = self._spec.maker.prepare(self._build_training(duty, state))
 
         def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:
             return self._sign(duty, state, training, base, trained)
@@ -371,28 +377,62 @@ class TrainerNode:
         def done(result: LocalResult | None) -> None:
             self._take_result(duty, result or _NOTHING)
 
+        def train_alone() -> LocalResult | None:
+            return train_batch(self._context.engine, [training], [finish])[0]
+
         with self._trace_training(duty):
             if self._add_training is not None:
                 self._add_training(training, finish, done)
-                return
-            durations = environment.durations
-            duration_ms = durations.draw(durations.train_ms, key.hex(), duty.base_height, duty.k)
-            engine = context.engine
-            environment.clock.submit("train", lambda: train_batch(engine, [training], [finish])[0], duration_ms, done)
+            else:
+                durations = self._environment.durations
+                duration_ms = durations.draw(durations.train_ms, self._role.key.hex(), duty.base_height, duty.k)
+                self._environment.clock.submit("train", train_alone, duration_ms, done)
+
+    def _build_training(self, duty: Train, state: ChainState) -> Training:
+        context = self._context
+        spec = self._spec
+
+        # The first update starts from the base. A further one of the same base continues the last training.
+        start = None
+        if duty.k > 0 and self._local is not None and self._local.base_height == duty.base_height:
+            start = self._local.vector
+
+        first_round = get_protection(state.params).first_training_round
+        noise_key = context.noise_key or spec.identity
+        return Training(
+            model=duty.model,
+            start=start,
+            shard=spec.shard,
+            settings=_get_settings(state.configuration.training, duty.base_height, first_round),
+            seed=derive_seed(context.seed, "train", spec.index, duty.base_height, duty.k),
+            encodes=True,
+            load_residual=self._load_residual,
+            ahead=context.ahead,
+            continues=rules.is_k_wanted(state.params, duty.k + 1),
+            secret=derive_noise_secret(noise_key, state.chain, self._role.key, duty.base_height, duty.k),
+            state=None if context.states is None else context.states.read(spec.index, duty.base_height + 1, duty.k),
+            feedback=context.feedback[: duty.base_height],
+        )
 
     def _remember(self, header: UpdateHeader) -> None:
         self._role = rules.on_published(self._role, header)
-        base = self._role.signed[0]
-        self._newest = {each.k: each for each in (*self._newest.values(), header) if each.base_height == base}
+
+        last_base, _ = self._role.signed
+        headers = [*self._newest.values(), header]
+        self._newest = {each.k: each for each in headers if each.base_height == last_base}
 
     def _choose_residual(self) -> None:
         """Choose the residual for the updates from a new base, and delete all others."""
         self._load_residual = load_nothing
         if self._residuals is None or not self._newest:
             return
-        chosen = self._chosen = rules.choose_residual(self._state, [each for _, each in sorted(self._newest.items())])
-        self._residuals.keep_only(frozenset(() if chosen is None else {chosen.update_id}))
-        if chosen is not None:
+
+        chosen = rules.choose_residual(self._state, [self._newest[k] for k in sorted(self._newest)])
+        self._chosen = chosen
+        if chosen is None:
+            self._residuals.keep_only(frozenset())
+        else:
+            self._residuals.keep_only(frozenset({chosen.update_id}))
             self._load_residual = partial(self._read_residual, self._residuals, chosen)
 
     def _read_residual(self, residuals: ModelStore, header: UpdateHeader) -> Vector | None:
@@ -402,6 +442,7 @@ class TrainerNode:
             residual = residuals.get(header.update_id)
         if residual is not None and len(residual) == self._context.engine.coding.layout.size:
             return residual
+
         if header is self._chosen:  # otherwise this training was abandoned
             logger.warning(
                 "%s lacks the residual of its update from base %d, so that part of its training is lost.",
@@ -413,6 +454,7 @@ class TrainerNode:
     def _store_residual(self, header: UpdateHeader, residual: Vector | None) -> None:
         if self._residuals is None or residual is None:
             return
+
         residual.flags.writeable = False  # a store may return this array, and several updates may start with it
         try:
             self._residuals.put(header.update_id, residual)
@@ -428,13 +470,16 @@ class TrainerNode:
         made = spec.maker.make(duty, training, base, trained)
         if made is None:
             return _NOTHING
+
         masked = self._mask(made, state)
         if masked is not None:
             made = EncodedUpdate(masked.chunks, 0, None)
+
         chunks: Sequence[bytes] = made.chunks
         if not context.engine.coding.is_open:
             update_context = build_context(state.chain, spec.identity.public_key, duty.base_height, duty.k)
             chunks = encrypt_chunks(chunks, spec.identity, update_context, get_recipients(state, duty.base_height))
+
         digests = made.digests or tuple(for_each(chunks, chunk_digest))
         header = UpdateHeader(
             chain=state.chain,
@@ -452,13 +497,16 @@ class TrainerNode:
             loss=_encode_loss(trained.loss) if state.genesis.params.publish_loss else None,
         )
         payload = Payload(sign(header, spec.identity), chunks, digests)
-        self._store_residual(payload.header, made.residual)
+
+        self._store_residual(payload.header, made.residual)  # before the update is sent (AGG-15)
         mark("signed", duty.base_height + 1)
         if context.on_signed is not None:
             payload = context.on_signed(payload, made)
-        vector = trained.vector if training.continues else None
-        clipped = 0 if masked is None else masked.clipped
-        return LocalResult(payload, None if vector is None else context.hold(vector), trained.state, clipped)
+
+        vector = None
+        if training.continues and trained.vector is not None:
+            vector = context.hold(trained.vector)
+        return LocalResult(payload, vector, trained.state, clipped=0 if masked is None else masked.clipped)
 
     def _mask(self, made: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
         """Mask an update from the head of ``state``, if the chain has secure aggregation. A worker thread runs this."""
@@ -467,14 +515,17 @@ class TrainerNode:
             return None
         if self._masking is None or state.core.cohort is None:
             raise LocalProtocolError("MASK-5", "a masking key and a cohort", "a trainer that lacks one")
+
         party = Party(self._spec.identity.public_key, self._masking, state.head_digest, state.core.cohort)
         return mask_update(coding, decode_floats(memoryview(made.chunks[0])), party, state.quorum)
 
     def _take_result(self, duty: Train, result: LocalResult) -> None:
-        if duty is not self._current:
+        """Publish the update of a training that has ended, or leave if it gave none."""
+        if duty is not self._current:  # the training was abandoned
             return
         self._current = None
         self._on_trained()
+
         if result.payload is None:
             task = self._context.engine.task
             self._has_finished = has_capability(task, ProcessTask) and task.has_finished(self._spec.shard)
@@ -482,10 +533,12 @@ class TrainerNode:
                 self._diverged_base = duty.base_height
             self._correct_status()  # now, because ``step`` sees the same inputs as before the training
             return
+
         if self._context.states is not None:
             self._context.states.write(self._spec.index, duty.base_height + 1, duty.k, result.state)
-        self._local = None if result.vector is None else (duty.base_height, result.vector)
+        self._local = None if result.vector is None else _LocalModel(duty.base_height, result.vector)
         self._remember(result.payload.header)
+
         if result.clipped:
             self._on_clipped(result.clipped)
             logger.warning(
@@ -496,11 +549,12 @@ class TrainerNode:
                 self._state.get_name(self._spec.identity.public_key),
                 duty.base_height + 1,
             )
+
         self._held.append(result.payload)
         self._publish_held()
 
     def _publish_held(self) -> None:
-        for payload in [*self._held]:
+        for payload in list(self._held):
             if self._spec.maker.releases(payload.header, self._state):
                 self._held.remove(payload)
                 self._publish(payload)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
 from flobc.errors import FlobcError, TransientError
 from flobc.ports.scheduler import Scheduler
@@ -33,18 +34,29 @@ _POLL_S = 0.1
 logger = logging.getLogger(__name__)
 
 
+class _Record(NamedTuple):
+    value: bytes
+    traces: tuple[str, ...]
+
+
 class Upload:
     """The records of one update or request that the topic has not acknowledged yet, in order.
 
-    Only the first record contains ``trace``, but the trace applies to all records. ``is_cut_short`` tells whether
-    ``cancel`` has kept a record from being sent. ``finished`` is set when the topic has acknowledged all that was sent.
+    Args:
+        key: The trainer's public key, which selects the partition.
+        records: The records. They are taken one at a time, so an iterator need not hold them all.
+        trace: The trace of all records. Only the first record carries it.
+
+    Attributes:
+        is_cut_short: Whether ``cancel`` has kept a record from being sent.
+        finished: Is set when the topic has acknowledged all that was sent.
     """
 
     def __init__(self, key: bytes, records: Iterable[bytes], trace: str = "") -> None:
         self.key = key
         traces = itertools.chain([(trace,)], itertools.repeat(()))
-        self._unsent = zip(records, traces, strict=False)
-        self._returned: deque[tuple[bytes, tuple[str, ...]]] = deque()
+        self._unsent = map(_Record, records, traces)
+        self._returned: deque[_Record] = deque()
         self._is_cancelled = False
         self.is_cut_short = False
         self.finished = threading.Event()
@@ -53,13 +65,14 @@ class Upload:
         """Send no further records, so that the link is free for the next update. Any thread may call this."""
         self._is_cancelled = True
 
-    def take(self) -> tuple[bytes, tuple[str, ...]] | None:
+    def take(self) -> _Record | None:
         """Return the next record with its traces, or None if there is none or the upload is cancelled."""
         record = self._returned.popleft() if self._returned else next(self._unsent, None)
-        self.is_cut_short |= self._is_cancelled and record is not None
+        if self._is_cancelled and record is not None:
+            self.is_cut_short = True
         return None if self.is_cut_short else record
 
-    def give_back(self, record: tuple[bytes, tuple[str, ...]]) -> None:
+    def give_back(self, record: _Record) -> None:
         """Make a record the next one again."""
         self._returned.appendleft(record)
 
@@ -69,7 +82,7 @@ class _InFlight:
     """A record that waits for its acknowledgement. ``record`` is None for the mark after an upload's last record."""
 
     upload: Upload
-    record: tuple[bytes, tuple[str, ...]] | None
+    record: _Record | None
     answer: Future[None] | None
     since_s: float
 
@@ -95,6 +108,7 @@ class UpdateSender:
         self._queue: queue.SimpleQueue[tuple[Upload, Callable[[bool], None]] | None] = queue.SimpleQueue()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-sender", daemon=True)
+
         # Only that thread uses the following.
         self._unfinished: dict[Upload, Callable[[bool], None]] = {}
         self._in_flight: deque[_InFlight] = deque()
@@ -134,53 +148,63 @@ class UpdateSender:
                 self._give_up(error)
 
     def _append_all(self, upload: Upload) -> None:
-        """Append an upload's records, each as soon as the window has room. **Raises** FlobcError."""
+        """Append an upload's records, each as soon as the window has room."""
         while not self._stopping.is_set():
             if self._in_flight_bytes >= self._window_bytes:
                 self._await_oldest()
                 continue
+
             record = upload.take()
             if record is None:
-                self._in_flight.append(_InFlight(upload, None, None, time.monotonic()))
+                self._in_flight.append(_InFlight(upload, record=None, answer=None, since_s=time.monotonic()))
                 return
+
             try:
-                answer = self._updates.append(upload.key, *record)
+                answer = self._updates.append(upload.key, record.value, record.traces)
             except FlobcError:
                 upload.give_back(record)
                 raise
             self._in_flight.append(_InFlight(upload, record, answer, time.monotonic()))
-            self._in_flight_bytes += len(record[0])
+            self._in_flight_bytes += len(record.value)
 
     def _await_oldest(self) -> None:
-        """Wait a moment for the oldest record's acknowledgement. **Raises** the FlobcError with which it failed."""
+        """Wait a moment for the oldest record's acknowledgement. If the record has failed, raise its error."""
         oldest = self._in_flight[0]
-        if oldest.record is None or oldest.answer is None:
+        if oldest.record is None or oldest.answer is None:  # the end of an upload
             self._in_flight.popleft()
             oldest.upload.finished.set()
-            self._scheduler.post(partial(self._unfinished.pop(oldest.upload), not oldest.upload.is_cut_short))
-        elif wait([oldest.answer], _POLL_S).done:
-            oldest.answer.result()
-            self._in_flight.popleft()
-            size_bytes = len(oldest.record[0])
-            if time.monotonic() - oldest.since_s > SLOW_S:
-                self._window_bytes = max(FIRST_WINDOW_BYTES, self._window_bytes // 2)
-            elif self._in_flight_bytes >= self._window_bytes:  # a window that was not filled has proved nothing
-                self._window_bytes = min(MAX_WINDOW_BYTES, self._window_bytes + size_bytes)
-            self._in_flight_bytes -= size_bytes
+            done = self._unfinished.pop(oldest.upload)
+            self._scheduler.post(partial(done, not oldest.upload.is_cut_short))
+            return
+
+        if not wait([oldest.answer], _POLL_S).done:
+            return
+        oldest.answer.result()
+        self._in_flight.popleft()
+
+        size_bytes = len(oldest.record.value)
+        if time.monotonic() - oldest.since_s > SLOW_S:
+            self._window_bytes = max(FIRST_WINDOW_BYTES, self._window_bytes // 2)
+        elif self._in_flight_bytes >= self._window_bytes:  # a window that was not filled has proved nothing
+            self._window_bytes = min(MAX_WINDOW_BYTES, self._window_bytes + size_bytes)
+        self._in_flight_bytes -= size_bytes
 
     def _give_up(self, error: FlobcError) -> None:
         """Return all unacknowledged records to their uploads, and tell their senders."""
         logger.warning("an update could not be sent completely: %s", error)
         if not isinstance(error, TransientError):
             self._scheduler.post(partial(self._on_failure, error))
+
         while self._in_flight and self._in_flight[0].is_acknowledged:
             self._await_oldest()
         for item in reversed(self._in_flight):
             if item.record is not None:
                 item.upload.give_back(item.record)
+
         self._in_flight.clear()
         self._in_flight_bytes = 0
         self._window_bytes = FIRST_WINDOW_BYTES
+
         for done in self._unfinished.values():
             if not self._stopping.is_set():
                 self._scheduler.post(partial(done, False))

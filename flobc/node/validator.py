@@ -21,7 +21,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
 from flobc.node.chain_followers import Environment, LogFollower
@@ -79,11 +79,31 @@ RETRY_MS = 1_000
 logger = logging.getLogger(__name__)
 
 
+class _VotePlan(NamedTuple):
+    """Whether to send a batch of votes now, and whether it lists updates that the log lacks."""
+
+    may_vote: bool
+    lists: bool
+
+
+class _Closing(NamedTuple):
+    """A round's height and step, and the time from which its deadline is near."""
+
+    height: int
+    step: int
+    from_ms: int
+
+
 class ValidatorNode:
     """One validator. All its methods run on the scheduler's loop.
 
-    ``seals`` stores its last seal durably. ``reading`` stores its reading keys; without it, the validator reads updates
-    with its signing key only.
+    Args:
+        environment: Its copy of the chain's state, and its clock. If the follower reads a log, the validator
+            subscribes to it.
+        identity: Its signing key.
+        scorer: Evaluates, scores and aggregates on its shard.
+        seals: Stores its last seal durably (ROUND-15).
+        reading: Stores its reading keys. Without it, the validator reads updates with its signing key only.
     """
 
     def __init__(
@@ -100,22 +120,27 @@ class ValidatorNode:
         self._identity = identity
         self._scorer = scorer
         self._seals = seals
+        self._reading = reading
         self._key = identity.public_key
-        state = self._follower.state
-        self._role = rules.build_role(state.genesis, self._key, seals.load(self._key))
+
+        self._role = rules.build_role(self._state.genesis, self._key, seals.load(self._key))
         self._masking = derive_masking_key(identity, environment.entropy)
         self._set_masking(MaskingRole(self._masking.public_key))
-        self._reading = reading
         self._oldest_key = 0
         if reading is not None:
-            self._role = rules.on_reading_key(self._role, next((key.public_key for key in reading.keys.load()), b""))
+            stored_keys = reading.keys.load()
+            self._role = rules.on_reading_key(self._role, stored_keys[0].public_key if stored_keys else b"")
+
         self._busy: set[tuple[object, ...]] = set()
-        self._running: Counter[str] = Counter()
-        self._asked: tuple[rules.ValidatorRole | None, ChainState | None] = (None, None)
+        self._running: Counter[str] = Counter()  # jobs by kind
+        self._stepped_role: rules.ValidatorRole | None = None
+        self._stepped_state: ChainState | None = None
+
         self._round_opened_ms = self._clock.now_ms
-        self._closing = ((0, 0), 0)  # a round's height and step, and the time from which its deadline is near
-        self._pending = 0
-        self._full_list_ms = 0
+        self._closing = _Closing(height=0, step=0, from_ms=0)
+        self._num_pending = 0
+        self._full_list_ms = 0  # when another full list of updates entered the log
+
         if isinstance(self._follower, LogFollower):
             self._follower.subscribe(
                 on_commit=lambda _: self.on_commit(),
@@ -171,47 +196,43 @@ class ValidatorNode:
     def step(self) -> bool:
         """Perform all duties that are due, up to the first record that changes the chain's state.
 
-        Return whether the state changed. The caller must then call ``step`` again.
-
         ``step`` runs after every event. If role and state are the same objects as last time, and nothing has called
         ``wake``, there is nothing new to do.
+
+        Returns:
+            Whether the state changed. The caller must then call ``step`` again.
         """
-        if self._role is self._asked[0] and self._state is self._asked[1]:
+        role = self._role
+        state = self._state
+        if role is self._stepped_role and state is self._stepped_state:
             return False
-        role, state = self._asked = (self._role, self._state)
+        self._stepped_role = role
+        self._stepped_state = state
+
         self._drop_old_keys(find_oldest_number(state, self._key))
         if any(self._perform(duty) for duty in rules.get_first_duties(role, state)):
             return True
+
         self._score(rules.find_scoring_duties(role, state))
-        may_vote, lists = self._plan_votes()
-        return any(self._perform(duty) for duty in rules.get_last_duties(role, state, may_vote=may_vote, lists=lists))
+
+        plan = self._plan_votes()
+        last_duties = rules.get_last_duties(role, state, may_vote=plan.may_vote, lists=plan.lists)
+        return any(self._perform(duty) for duty in last_duties)
 
     def _perform(self, duty: Duty) -> bool:
-        scorer = self._scorer
-        durations = self._durations
+        """Publish a duty's record, or start its job or timer. Return whether the chain's state changed."""
         if isinstance(duty, Publish):
             return self._publish(duty.message)
+
         if isinstance(duty, EvaluateBase):
-            self._start(("evaluate", duty.height), lambda: scorer.evaluate(duty), durations.evaluate_ms, self._on_base)
+            evaluate = functools.partial(self._scorer.evaluate, duty)
+            self._start(("evaluate", duty.height), evaluate, self._durations.evaluate_ms, self._on_base)
         elif isinstance(duty, Assess):
-            scoring = duty.scoring
-            self._start(
-                ("assess", scoring.height, scoring.number),
-                lambda: scorer.assess(duty),
-                durations.score_ms * ASSESSMENT_EVALUATIONS,
-                lambda measurement: self._on_measurement(scoring.height, scoring.number, measurement),
-            )
+            self._start_assessment(duty)
         elif isinstance(duty, OpenBoxes):
             self._start(("open", duty.masked.digest), lambda: self._open_boxes(duty), 1, self._on_shares)
         elif isinstance(duty, Aggregate):
-            height = duty.closed.height
-            parent = self._state.head.header
-            self._start(
-                ("aggregate", height),
-                lambda: scorer.aggregate(duty.closed, parent),
-                durations.compute_aggregate_ms(len(duty.closed.body.decisions), len(self._state.validators)),
-                lambda result: self._on_result(height, result),
-            )
+            self._start_aggregation(duty)
         elif isinstance(duty, ForgetUpdates):
             # One job at a time, however many requests arrive: each reads all secrets and payloads.
             self._start(("forget",), self._forget_updates, 0, lambda _: self._on_forgotten(duty.number))
@@ -219,20 +240,42 @@ class ValidatorNode:
             self._run_timer(duty)
         return False
 
+    def _start_assessment(self, duty: Assess) -> None:
+        scoring = duty.scoring
+        self._start(
+            ("assess", scoring.height, scoring.number),
+            work=lambda: self._scorer.assess(duty),
+            duration_ms=self._durations.score_ms * ASSESSMENT_EVALUATIONS,
+            done=functools.partial(self._on_measurement, scoring.height, scoring.number),
+        )
+
+    def _start_aggregation(self, duty: Aggregate) -> None:
+        closed = duty.closed
+        parent = self._state.head.header  # now, because the state may change before a worker runs the job
+        self._start(
+            ("aggregate", closed.height),
+            work=lambda: self._scorer.aggregate(closed, parent),
+            duration_ms=self._durations.compute_aggregate_ms(len(closed.body.decisions), len(self._state.validators)),
+            done=functools.partial(self._on_result, closed.height),
+        )
+
     def _score(self, duties: Iterator[ScoreUpdate]) -> None:
         """Start as many scoring jobs as the scorer accepts. Updates that arrive later form the next batch."""
         scorer = self._scorer
-        taken = list(itertools.islice(duties, (scorer.max_jobs - self._running["score"]) * scorer.batch_size))
+        free_jobs = scorer.max_jobs - self._running["score"]
+        taken = list(itertools.islice(duties, free_jobs * scorer.batch_size))
         self._role.updates.start_scoring(duty.update for duty in taken)
+
         elapsed_ms = self._clock.now_ms - self._round_opened_ms
+        is_scored_alone = self._state.params.scoring.mode == "alone"
         for first in range(0, len(taken), scorer.batch_size):
             batch = taken[first : first + scorer.batch_size]
             self._start(
                 ("score", *(duty.update for duty in batch)),
-                functools.partial(scorer.score, batch, elapsed_ms),
-                self._durations.score_ms * len(batch) if self._state.params.scoring.mode == "alone" else 1,
-                functools.partial(self._on_votes, batch),
-                functools.partial(self._on_votes, batch, [None] * len(batch)),
+                work=functools.partial(scorer.score, batch, elapsed_ms),
+                duration_ms=self._durations.score_ms * len(batch) if is_scored_alone else 1,
+                done=functools.partial(self._on_votes, batch),
+                failed=functools.partial(self._on_votes, batch, [None] * len(batch)),
             )
 
     def _start(
@@ -243,9 +286,18 @@ class ValidatorNode:
         done: Callable[[T], None],
         failed: Callable[[], None] | None = None,
     ) -> None:
-        """Start a job unless it is already running. If it lacks something, call ``failed``, or else try again later."""
+        """Start a job unless it is already running.
+
+        Args:
+            key: The job's kind, followed by whatever tells it from other jobs of that kind.
+            work: Runs on a worker.
+            duration_ms: Its mean duration on a virtual clock.
+            done: Gets its result on the loop.
+            failed: Called instead if the job lacks a model or a payload. By default, the job is tried again later.
+        """
         if key in self._busy:
             return
+
         kind = str(key[0])
         height = self._state.height
         self._busy.add(key)
@@ -263,11 +315,13 @@ class ValidatorNode:
             if not isinstance(result, FlobcError):
                 done(result)
                 return
+
             if isinstance(result, NotFoundError) and self._state.height > height:
                 # Normal after a restart, because all nodes delete what a past round needed.
                 logger.info("could not %s before block %d was certified: %s", kind, height + 1, result)
             else:
                 logger.warning("%s", result)
+
             if failed is None:
                 self._put_off(key)
             else:
@@ -278,16 +332,17 @@ class ValidatorNode:
 
     def wake(self) -> None:
         """Make the next ``step`` derive the duties again, even if neither role nor state has changed."""
-        self._asked = (None, None)
+        self._stepped_state = None
 
     def _run_timer(self, duty: RunTimer) -> None:
         key = ("timer", duty.height, duty.step)
         if key in self._busy:
             return
         self._busy.add(key)
+
         if duty.step == self._state.core.step:
             margin_ms = min(self._follower.vote_delay_ms or 0, duty.duration_ms // 10)
-            self._closing = ((duty.height, duty.step), self._clock.now_ms + duty.duration_ms - margin_ms)
+            self._closing = _Closing(duty.height, duty.step, self._clock.now_ms + duty.duration_ms - margin_ms)
 
         def expire() -> None:
             self._busy.discard(key)
@@ -300,7 +355,9 @@ class ValidatorNode:
 
     def _on_votes(self, batch: list[ScoreUpdate], votes: list[Vote | None]) -> None:
         self._role = rules.on_scored(self._role, [vote for vote in votes if vote is not None], self._clock.now_ms)
-        if missing := [duty.update for duty, vote in zip(batch, votes, strict=True) if vote is None]:
+
+        missing = [duty.update for duty, vote in zip(batch, votes, strict=True) if vote is None]
+        if missing:
             self._clock.call_later(RETRY_MS, lambda: self._score_again(missing))
 
     def _score_again(self, updates: list[bytes]) -> None:
@@ -322,6 +379,7 @@ class ValidatorNode:
     def _open_boxes(self, duty: OpenBoxes) -> SeedShares:
         headers = tuple(duty.masked.headers.values())
         shares = build_seed_shares(duty, self._key, self._masking, self._scorer.read_boxes(headers))
+
         for header, item in zip(headers, shares.items, strict=True):
             if not item:
                 name = self._state.get_name(header.trainer)
@@ -336,72 +394,103 @@ class ValidatorNode:
         self._role = rules.on_aggregated(self._role, height, result)
 
     def _publish(self, message: Record) -> bool:
-        follower = self._follower
-        if isinstance(message, VoteBatch):
+        """Sign and publish a record, unless one of its kind is on its way. Return whether the state changed."""
+        trainer = message.trainer if isinstance(message, Presence) else b""
+        if isinstance(message, VoteBatch):  # ``_plan_votes`` has checked that no batch is on its way
             mark("voted", self._state.core.height + 1)
-        elif follower.is_waiting(type(message), message.trainer if isinstance(message, Presence) else b""):
+        elif self._follower.is_waiting(type(message), trainer):
             return False
+
+        signed = self._sign(message)
+        if signed is None:
+            return False
+        return self._follower.publish(encode_record(signed))
+
+    def _sign(self, message: Record) -> Record | None:
+        """Return the record to send, or None if what must be stored before cannot be stored."""
         if isinstance(message, Seal):
             try:
-                message = self._seal(message)
+                return self._seal(message)
             except OSError as error:
                 logger.error(
                     "Cannot store the seal of block %d (%s), so it is not sent; free disk space.", message.height, error
                 )
                 self._put_off(("seal", message.height))
-                return False
-        elif isinstance(message, ReadingKey):
+                return None
+
+        if isinstance(message, ReadingKey):
             try:
-                message = sign(replace(message, key=self._create_key(message.number)), self._identity)
+                return sign(replace(message, key=self._create_key(message.number)), self._identity)
             except OSError as error:
                 logger.error("Cannot store a new reading key (%s), so it is not announced; free disk space.", error)
-                return False
-        elif isinstance(message, Signed) and message.sender == self._key:  # otherwise its trainer has signed it
-            if isinstance(message, Endorsement):
-                self._set_masking(on_endorsed(self._role.masking, message))
-            message = sign(message, self._identity)
-        return follower.publish(encode_record(message))
+                return None
 
-    def _plan_votes(self) -> tuple[bool, bool]:
-        """Return whether to send a batch of votes now, and whether it lists updates that the log lacks (ROUND-21)."""
+        if not isinstance(message, Signed) or message.sender != self._key:  # for example, its trainer has signed it
+            return message
+
+        if isinstance(message, Endorsement):
+            self._set_masking(on_endorsed(self._role.masking, message))
+        return sign(message, self._identity)
+
+    def _plan_votes(self) -> _VotePlan:
+        """Decide whether to send a batch of votes now, and whether it lists updates that the log lacks (ROUND-21).
+
+        One listing of an update is enough, so validators take turns: each lists only what those before it have not.
+        """
         role = self._role
         state = self._state
         updates = role.updates
         updates.compare(state, self._key)
-        if len(state.core.pending) >= self._pending + MAX_LIST_LENGTH:
+
+        if len(state.core.pending) >= self._num_pending + MAX_LIST_LENGTH:
             self._full_list_ms = self._clock.now_ms
-        self._pending = len(state.core.pending)
-        will_grow = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
+        self._num_pending = len(state.core.pending)
+
         if not updates.unlogged or self._follower.is_waiting(VoteBatch):
-            return False, False
+            return _VotePlan(may_vote=False, lists=False)
+
+        will_grow = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
         delay_ms = self._follower.vote_delay_ms
-        if delay_ms is None:
-            return not will_grow and rules.are_votes_due(role, state), True
-        round_step, closing_ms = self._closing
-        if round_step == (state.core.height + 1, state.core.step) and self._has_passed(closing_ms):
-            return True, True
+        if delay_ms is None:  # all validators get the same updates at once
+            return _VotePlan(may_vote=not will_grow and rules.are_votes_due(role, state), lists=True)
+
+        closing = self._closing
+        is_current_step = closing.height == state.core.height + 1 and closing.step == state.core.step
+        if is_current_step and self._has_passed(closing.from_ms):
+            return _VotePlan(may_vote=True, lists=True)
+
         turn = rules.find_turn(state, self._key)
+        is_first = turn == 0
         if updates.unlisted:
+            oldest_unlisted_ms = next(iter(updates.unlisted.values()))
             # After a full list, its sender may have more to send.
-            since_ms = max(next(iter(updates.unlisted.values())), self._full_list_ms if turn else 0)
+            since_ms = max(oldest_unlisted_ms, 0 if is_first else self._full_list_ms)
             if self._has_passed(since_ms + (turn + 1) * delay_ms):
-                return True, True
+                return _VotePlan(may_vote=True, lists=True)
+
         # If early updates stayed undecided, one dishonest validator's votes could choose the round's updates.
-        if self._has_passed(next(iter(updates.unlogged.values())) + 2 * delay_ms):
-            return True, turn == 0
-        return not will_grow and rules.are_votes_due(role, state, lists=turn == 0), turn == 0
+        oldest_vote_ms = next(iter(updates.unlogged.values()))
+        if self._has_passed(oldest_vote_ms + 2 * delay_ms):
+            return _VotePlan(may_vote=True, lists=is_first)
+
+        return _VotePlan(may_vote=not will_grow and rules.are_votes_due(role, state, lists=is_first), lists=is_first)
 
     def _has_passed(self, time_ms: int) -> bool:
         """Return whether the clock has reached this time. If not, the duties are derived again when it has."""
         left_ms = time_ms - self._clock.now_ms
-        if left_ms > 0 and (key := ("wake", time_ms)) not in self._busy:
+        if left_ms <= 0:
+            return True
+
+        key = ("wake", time_ms)
+        if key not in self._busy:
             self._busy.add(key)
             self._clock.call_later(left_ms, lambda: self._release(key))
-        return left_ms <= 0
+        return False
 
     def _create_key(self, number: int) -> bytes:
         if self._reading is None:
             raise LocalProtocolError("PRIV-7", "a validator that stores reading keys", "one without a store")
+
         announced = self._state.core.reading_keys.get(self._key, ())
         if announced and announced[-1].key not in {key.public_key for key in self._reading.keys.load()}:
             logger.warning(
@@ -409,6 +498,7 @@ class ValidatorNode:
                 "newest block; it announces a new key for later blocks.",
                 announced[-1].number,
             )
+
         key = self._reading.keys.create(number)
         self._role = rules.on_reading_key(self._role, key)
         return key
@@ -419,6 +509,7 @@ class ValidatorNode:
         reading = self._reading
         if reading is None:
             return
+
         settled = get_settled_before(state, self._key)
         try:
             reading.drop_keys(find_oldest_number(state, self._key))
@@ -435,19 +526,20 @@ class ValidatorNode:
         if reading is None or oldest <= self._oldest_key:
             return
 
-        def drop() -> bool:
+        def drop() -> None:
             try:
                 reading.drop_keys(oldest)
             except OSError as error:
                 logger.error("Cannot delete old reading keys (%s); trying again with the next one.", error)
-            return True
 
         self._oldest_key = oldest
         self._clock.submit("drop keys", drop, 0, lambda _: None)
 
     def _seal(self, seal: Seal) -> Seal:
+        """Return the stored seal of this height, or sign and store a new one (ROUND-15)."""
         if self._role.seal is not None and self._role.seal.height == seal.height:
             return self._role.seal
+
         signed = sign(seal, self._identity)
         self._seals.save(signed)
         self._role = rules.on_sealed(self._role, signed)

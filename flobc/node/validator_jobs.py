@@ -36,7 +36,12 @@ logger = logging.getLogger(__name__)
 
 
 class LocalScorer:
-    """A ``Scorer`` in this process. All validators of a run in one process share its engine."""
+    """A ``Scorer`` in this process.
+
+    Args:
+        engine: Decodes, evaluates and aggregates. All validators of a run in one process share it.
+        shard: This validator's private examples. With a large model, it scores on a sample of them.
+    """
 
     max_jobs = 1 << 30
     batch_size = 1
@@ -48,6 +53,7 @@ class LocalScorer:
         if len(self._shard) < len(shard):
             logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
         self._references = References(engine, shard, self._shard)
+
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[tuple[Evaluation, float]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
         self._judged: ByteBoundedMemo[tuple[int, int]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
@@ -66,10 +72,12 @@ class LocalScorer:
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and metric of a certified model."""
         evaluation, metric = self._evaluate_model(duty.model, self._engine.get_model(duty.model))
+
         # An untrained model may not define a metric, and a run refuses one that fits no data before its first block.
         if self._metric_failure and math.isnan(metric) and duty.height and not self._has_warned:
             self._has_warned = True
             logger.warning("A validator reports only the loss of model %d. %s", duty.height, self._metric_failure)
+
         loss, _ = to_micros(evaluation)
         return BaseEvaluation(duty.model, BaseReport(duty.height, loss, encode_metric(metric)))
 
@@ -81,7 +89,8 @@ class LocalScorer:
 
     def _measure(self, model: Vector) -> tuple[Evaluation, float]:
         task = self._engine.task
-        if (metric := self._engine.genesis.metric) is not None:
+        metric = self._engine.genesis.metric
+        if metric is not None:
             try:
                 return evaluate_with_metric(task, model, self._shard, metric.name)
             except UsageError as error:  # a shard may lack a class that the metric needs, and must still vote
@@ -99,13 +108,9 @@ class LocalScorer:
         with self._engine.assessing:
             if duty.scoring.params.scoring.is_plugin:
                 return self._ask_plugin(duty)
-            return assess(
-                self._engine,
-                duty,
-                self._references,
-                self._evaluate_model,
-                None if cosines is None else np.array(cosines),
-            )
+
+            known_cosines = None if cosines is None else np.array(cosines)
+            return assess(self._engine, duty, self._references, self._evaluate_model, known_cosines)
 
     def _ask_plugin(self, duty: Assess) -> Measurement:
         """Return the scores that a user's function gives with this validator's data (JOINT-11)."""
@@ -124,29 +129,35 @@ class LocalScorer:
         return Measurement(0, 0, scores, (0,) * len(scores))
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
-        """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""
-        if not duties or duties[0].scoring.mode != "alone":
-            return [self._inspect(duty, elapsed_ms) for duty in duties]
+        """Return a vote for each update, or None if its payload or its base is not available."""
+        if duties and duties[0].scoring.mode == "alone":
+            return self._score_alone(duties, elapsed_ms)
+        return [self._inspect(duty, elapsed_ms) for duty in duties]
+
+    def _score_alone(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
+        """Score each update by its candidate. All candidates are evaluated in one call."""
         votes: dict[bytes, Vote] = {}
         evaluated: dict[bytes, tuple[int, int]] = {}
         candidates: dict[bytes, Vector] = {}
         for duty in duties:
             update = duty.update
-            ahead = self._evaluated.pop(duty.update, None)
+            ahead = self._evaluated.pop(update, None)
             if duty.exceeds_norm_bound:
                 votes[update] = rules.build_fault_vote(update, Fault.NORM_BOUND, elapsed_ms)
             elif ahead is not None:
                 evaluated[update] = ahead
             else:
-                with suppress(NotFoundError):
+                with suppress(NotFoundError):  # the update then gets no vote, and is scored again later
                     checked = self._engine.check(duty.base.model, update, duty.header, duty.recipients)
                     if checked.candidate is None:  # ROUND-8
                         votes[update] = rules.build_fault_vote(update, checked.fault, elapsed_ms)
                     else:
                         candidates[update] = checked.candidate
+
         if candidates:
-            losses = self._engine.evaluate_vectors([*candidates.values()], self._shard)
-            evaluated |= zip(candidates, losses, strict=True)
+            results = self._engine.evaluate_vectors(list(candidates.values()), self._shard)
+            evaluated.update(zip(candidates, results, strict=True))
+
         for duty in duties:
             if duty.update in evaluated:
                 score = compute_score(duty.scoring, duty.unit_loss, self._judge(duty), evaluated[duty.update])
@@ -173,10 +184,12 @@ class LocalScorer:
         return loss, accuracy
 
     def _inspect(self, duty: ScoreUpdate, elapsed_ms: int) -> Vote | None:
+        """Vote only on whether an update has an objective fault (ROUND-8)."""
         try:
             fault = self._engine.find_fault(duty.update, duty.header, duty.recipients)
         except NotFoundError:
             return None
+
         if fault is Fault.NONE:
             return rules.build_score_vote(duty.update, 0, elapsed_ms)
         return rules.build_fault_vote(duty.update, fault, elapsed_ms)

@@ -36,22 +36,34 @@ def warm_up_trainer(genesis: Genesis) -> None:
 def warm_up_validator(genesis: Genesis) -> None:
     """Compile the kernels that check, score and aggregate updates under the params of the genesis."""
     tiny, model = _shrink(genesis)
+    params = tiny.params
+    engine = UpdateEngine(tiny)
+
     encoded = _encode(tiny, model)
     chunks = encoded.chunks
-    zeros = bytes(32)
-    header = UpdateHeader(zeros, zeros, 0, 0, 1, tiny.params.codec, encoded.norm, zeros, len(chunks), len(chunks[0]))
-    engine = UpdateEngine(tiny)
-    engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
-    if tiny.params.scoring.mode == "joint":
-        engine.multiply(
-            [header], lambda *_: chunks, [model], lambda _, decode: decode(), lambda _index, _first, decode: decode()
-        )
-    inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
-    sources = Sources(lambda *_: chunks, lambda _: model)
-    params = tiny.params
+    header = UpdateHeader(
+        chain=bytes(32),
+        trainer=bytes(32),
+        base_height=0,
+        k=0,
+        num_examples=1,
+        codec=params.codec,
+        norm=encoded.norm,
+        payload_root=bytes(32),
+        num_chunks=len(chunks),
+        size_bytes=len(chunks[0]),
+    )
+
+    if params.scoring.mode == "joint":
+        engine.check(header, base=None, read=lambda: chunks)
+        engine.multiply([header], read=lambda *_: chunks, directions=[model])
+    else:
+        engine.check(header, base=model, read=lambda: chunks)
+
     if params.aggregation.rule not in RULES:  # a plug-in has no kernels, and need not work with this model
         params = replace(params, aggregation=replace(params.aggregation, rule="weighted_mean"))
-    engine.aggregate(params, inputs, model, OptimizerState(), sources)
+    inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
+    engine.aggregate(params, inputs, model, OptimizerState(), Sources(read=lambda *_: chunks, load=lambda _: model))
 
 
 def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:
@@ -64,4 +76,5 @@ def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:
 
 
 def _encode(genesis: Genesis, model: Vector) -> EncodedUpdate:
-    return make_update(UpdateCoding(genesis), model, np.full(_SIZE, 0.01, np.float32), model, None, candidate=None)
+    trained = np.full(_SIZE, 0.01, np.float32)
+    return make_update(UpdateCoding(genesis), model, trained, subtracted=model, residual=None, candidate=None)
