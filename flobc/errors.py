@@ -27,7 +27,8 @@ MAX_QUOTED = 200
 """An error quotes at most this many characters of received data, because errors are written to logs."""
 
 
-PACKAGES = ("flobc", "flobc_explorer", "flobc_ledger", "flobc_site", "flobc_trainer", "flobc_validator")
+_SERVICES = ("flobc_explorer", "flobc_ledger", "flobc_site", "flobc_trainer", "flobc_validator")
+PACKAGES = ("flobc", *_SERVICES)
 """The top-level packages of the project: the library and the services."""
 _LIBRARIES = (__file__.removesuffix("errors.py"), sysconfig.get_path("stdlib"), "<")
 """Files whose names begin with one of these are not a user's own code. "<" stands for names such as ``<string>``."""
@@ -36,16 +37,20 @@ _LIBRARIES = (__file__.removesuffix("errors.py"), sysconfig.get_path("stdlib"), 
 def find_own_code(error: BaseException) -> str | None:
     """Return the innermost line of a user's own code in an exception's traceback, as ``FILE:LINE``, or None."""
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
-        is_service = any(f"/{package}/" in frame.filename for package in PACKAGES[1:])
-        if not (is_service or frame.filename.startswith(_LIBRARIES) or "site-packages" in frame.filename):
+        is_service = any(f"/{package}/" in frame.filename for package in _SERVICES)
+        is_library = frame.filename.startswith(_LIBRARIES) or "site-packages" in frame.filename
+        if not is_service and not is_library:
             return f"{frame.filename}:{frame.lineno}"
     return None
 
 
 def describe_origin(error: BaseException) -> str:
     """Return an exception's type and message, and the line of the user's own code that caused it, if any."""
-    frame = find_own_code(error)
-    return f"{type(error).__name__}: {' '.join(str(error).split())}{f', {frame}' if frame else ''}"
+    one_line = " ".join(str(error).split())
+    description = f"{type(error).__name__}: {one_line}"
+
+    place = find_own_code(error)
+    return description if place is None else f"{description}, {place}"
 
 
 class FlobcError(Exception):
@@ -61,7 +66,13 @@ def _restore(kind: type[FlobcError], args: tuple[object, ...]) -> FlobcError:
 
 
 class ProtocolError(FlobcError):
-    """A rule of ``spec/`` is broken. The error holds the rule's id, what was expected and what was found."""
+    """A rule of ``spec/`` is broken.
+
+    Attributes:
+        rule: The rule's id, such as ``ROUND-8``.
+        expected: What the rule requires, as a phrase that follows "expected".
+        actual: What was found instead, cut to ``MAX_QUOTED`` characters.
+    """
 
     def __init__(self, rule: str, expected: str, actual: str) -> None:
         actual = actual if len(actual) <= MAX_QUOTED else actual[:MAX_QUOTED] + "..."
@@ -82,8 +93,9 @@ class LocalProtocolError(ProtocolError):
 class PayloadFault(FlobcError):
     """An update's payload breaks an objective rule.
 
-    ``code`` is the fault code that validators vote for (see ``flobc.protocol.messages.Fault``). The code depends only
-    on the signed bytes, so every honest validator finds the same code.
+    Attributes:
+        code: The fault that validators vote for, as a lower-case name of ``flobc.protocol.messages.Fault``. It depends
+            only on the signed bytes, so every honest validator finds the same code.
     """
 
     def __init__(self, code: str, message: str) -> None:
@@ -92,7 +104,11 @@ class PayloadFault(FlobcError):
 
 
 class TransientError(FlobcError):
-    """Something outside this process is not ready. A retry after ``delay_s`` seconds may succeed."""
+    """Something outside this process is not ready.
+
+    Attributes:
+        delay_s: The number of seconds after which a retry may succeed.
+    """
 
     def __init__(self, message: str, delay_s: float) -> None:
         super().__init__(message)
@@ -116,7 +132,11 @@ class MissingExtraError(UsageError, ImportError):
 
 
 class ParameterError(UsageError):
-    """The value of one ``parameter`` cannot be applied. A reader of files adds the line of its key."""
+    """The value of one parameter cannot be applied.
+
+    Attributes:
+        parameter: Its name, with which a reader of files finds the line of its key.
+    """
 
     def __init__(self, parameter: str, sentence: str) -> None:
         super().__init__(sentence)
@@ -150,7 +170,12 @@ class LogLostError(DataError):
 
 
 class VerificationError(FlobcError):
-    """A chain is invalid: the block at ``height`` breaks ``rule``."""
+    """A chain is invalid.
+
+    Attributes:
+        height: The height of the block that fails the check.
+        rule: The id of the rule in ``spec/`` that it breaks.
+    """
 
     verb = "breaks"
 

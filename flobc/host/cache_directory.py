@@ -13,5 +13,6 @@ def get_cache() -> Path:
 
 def list_shared_folders() -> list[Path]:
     """Return the folders in which an administrator may install files for all users; usually none of them exists."""
-    folders = map(Path, (os.environ.get("XDG_DATA_DIRS") or "/usr/local/share:/usr/share").split(":"))
+    search_path = os.environ.get("XDG_DATA_DIRS") or "/usr/local/share:/usr/share"
+    folders = [Path(name) for name in search_path.split(":")]
     return [folder / "flobc" for folder in folders if folder.is_absolute()]

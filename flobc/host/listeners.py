@@ -10,7 +10,17 @@ def choose_host(host: str) -> str:
 
 
 def listen(host: str, port: int, backlog: int | None = None) -> socket.socket:
-    """Return a listener; port 0 means any free port. **Raises** OSError, OverflowError."""
+    """Return a listening TCP socket.
+
+    Args:
+        host: The address to bind, as for ``choose_host``.
+        port: The port; 0 means any free one.
+        backlog: How many connections may wait to be accepted. By default, Python chooses.
+
+    Raises:
+        OSError: If the address cannot be bound.
+        OverflowError: If the port is out of range.
+    """
     host = choose_host(host)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     return socket.create_server((host, port), family=family, backlog=backlog, dualstack_ipv6=host == "::")

@@ -41,9 +41,9 @@ def measure_free_bytes(root: Path = Path("/")) -> int:
     return min([int(psutil.virtual_memory().available), *list_free_bytes(root)])
 
 
-def get_max_memory(who: int = resource.RUSAGE_SELF) -> int:
+def get_max_memory(target: int = resource.RUSAGE_SELF) -> int:
     """Return this process's peak memory in bytes, or with ``RUSAGE_CHILDREN`` that of its largest ended child."""
-    maximum = resource.getrusage(who).ru_maxrss
+    maximum = resource.getrusage(target).ru_maxrss
     return maximum if sys.platform == "darwin" else maximum * 1024  # Linux reports KiB
 
 
@@ -56,6 +56,7 @@ def keep_freed_memory() -> bool:
     global _is_allocator_tuned  # noqa: PLW0603 - a setting of the process
     if platform.libc_ver()[0] != "glibc":
         return False
+
     _is_allocator_tuned = True
     mallopt = ctypes.CDLL(None).mallopt
     options = {
@@ -99,23 +100,24 @@ def release_freed_memory() -> None:
 
 @contextmanager
 def reduced_garbage_collection() -> Iterator[None]:
-    """Context manager: run Python's garbage collector rarely, and make it ignore all existing objects.
+    """Run Python's garbage collector rarely, and make it ignore all existing objects.
 
     Without this, the collector takes a fifth of the time of rounds with a thousand trainers, because each of its runs
     visits all live objects. It would find little: messages and states are immutable, so they hardly ever form cycles,
     and reference counting frees them. If the process has already frozen its long-lived objects, they stay frozen.
     """
     thresholds = gc.get_threshold()
-    freezes = gc.get_freeze_count() == 0
-    if freezes:
+    must_freeze = gc.get_freeze_count() == 0
+    if must_freeze:
         gc.collect()  # existing garbage must not be frozen
         gc.freeze()
     gc.set_threshold(_COLLECT_AFTER, 20, 100)
+
     try:
         yield
     finally:
         gc.set_threshold(*thresholds)
-        if freezes:
+        if must_freeze:
             gc.unfreeze()
 
 
@@ -125,7 +127,7 @@ _LOADING_THRESHOLD = 100_000
 
 @contextmanager
 def collecting_rarely() -> Iterator[None]:
-    """Context manager: collect garbage rarely while a process loads libraries, whose objects all stay."""
+    """Collect garbage rarely while a process loads libraries, whose objects all stay."""
     thresholds = gc.get_threshold()
     gc.set_threshold(_LOADING_THRESHOLD)
     try:

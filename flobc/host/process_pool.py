@@ -48,11 +48,14 @@ class WorkerDied(FlobcError):
 class ProcessPool(ProcessPoolExecutor):
     """A ``ProcessPoolExecutor`` whose workers end when this process ends, even if it is killed.
 
-    Up to ``workers`` processes start when jobs need them. Each first calls ``initializer`` with ``initargs``. If that
-    raises an exception, the worker's jobs raise it. What workers print goes to stderr, because stdout is for results.
+    What workers print goes to stderr, because stdout is for results.
 
-    With ``preload``, workers are forks of a server process that has imported these modules once. This suits many
-    short-lived pools. There is one such server, so only the first ``preload`` of a process counts.
+    Args:
+        workers: Up to this many processes start when jobs need them.
+        initializer: Each worker calls it first. If it raises an exception, the worker's jobs raise it.
+        initargs: The initializer's arguments.
+        preload: If given, workers are forks of a server process that has imported these modules once. This suits many
+            short-lived pools. There is one such server, so only the first ``preload`` of a process counts.
     """
 
     _start_method = "spawn"
@@ -74,12 +77,20 @@ class ProcessPool(ProcessPoolExecutor):
         return super().submit(_run_job, function, arguments, options)
 
     def call(self, function: Callable[..., T], *arguments: object) -> T:
-        """Call a function in a worker and return its result. **Raises** the function's exception, or WorkerDied."""
+        """Call a function in a worker, and return its result or raise its exception.
+
+        Raises:
+            WorkerDied: If a worker of this pool ends first.
+        """
         with self._explaining_death():
             return self.submit(function, *arguments).result()
 
     def get_result(self, future: Future[T]) -> T:
-        """Wait for a job of this pool and return its result. **Raises** like ``call``."""
+        """Wait for a job of this pool, and return its result or raise its exception.
+
+        Raises:
+            WorkerDied: If a worker of this pool ends first.
+        """
         with self._explaining_death():
             return future.result()
 
@@ -90,6 +101,7 @@ class ProcessPool(ProcessPoolExecutor):
     def kill(self) -> None:
         """End the workers at once. Their jobs are lost."""
         self.shutdown(wait=False, cancel_futures=True)
+
         started = [process for process in self._recording_context.processes if process.pid is not None]
         for process in started:
             process.kill()
@@ -102,11 +114,13 @@ class ProcessPool(ProcessPoolExecutor):
             yield
         except BrokenProcessPool as error:
             self.shutdown()  # waits until the exit codes are known
-            # The executor ends the other workers with SIGTERM.
+
+            # The executor ends the other workers with SIGTERM, so any other code shows the cause.
+            terminated = -signal.SIGTERM.value
             codes = [process.exitcode for process in self._recording_context.processes]
-            code = min(
-                (each for each in codes if each is not None and each != -signal.SIGTERM), default=-signal.SIGTERM.value
-            )
+            causes = [code for code in codes if code is not None and code != terminated]
+            code = min(causes, default=terminated)
+
             advice = "the machine may have too little memory, so use fewer workers" if code < 0 else "see its output"
             raise WorkerDied(f"A worker process ended with exit code {code}; {advice}.") from error
 
@@ -174,12 +188,12 @@ def start_process(function: Callable[..., object], *arguments: object) -> Proces
 
 @contextmanager
 def _using_safe_path() -> Iterator[None]:
-    """Context manager: new interpreters do not search the working directory, which may be a received one (CHAIN-43).
+    """New interpreters do not search the working directory, which may be a received one (CHAIN-43).
 
     A worker gets this process's ``sys.path`` only after its first imports.
     """
     setting = os.environ.get(_SAFE_PATH)
-    # Not through ``os.environ``: a thread that copies it gets a KeyError if a variable goes meanwhile.
+    # Not through ``os.environ``: a thread that copies it gets a KeyError if a variable disappears meanwhile.
     os.putenv(_SAFE_PATH, setting or __name__)
     try:
         yield
@@ -203,20 +217,23 @@ def _start_tracker() -> None:
 
 @contextmanager
 def _starting_worker() -> Iterator[None]:
-    """Context manager: start a process that gets no Ctrl-C and does not run the script of this process."""
+    """Start a process that gets no Ctrl-C and does not run the script of this process."""
     with _starting, _using_safe_path():
         script = sys.modules["__main__"]
         # multiprocessing has no option for this: it lets each new process run the file of the module ``__main__``.
         stand_in = ModuleType("__main__")
         vars(stand_in).update(vars(script), __spec__=None, __file__=None)
         sys.modules["__main__"] = stand_in
+
         # The new process inherits the mask. Otherwise Ctrl-C during its imports would print a traceback.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+
         # multiprocessing forbids children of a daemonic process, such as a Dask worker, because they could outlive it.
         # Ours end with their parent.
         process = multiprocessing.current_process()
         is_daemonic = process.daemon
         process.daemon = False
+
         try:
             yield
         finally:
@@ -253,6 +270,7 @@ class _RecordingContext:
         self._context = multiprocessing.get_context(start_method)
         self._process_class = _PROCESS_CLASSES[start_method]
         self.processes: list[BaseProcess] = []
+
         if start_method != "fork":
             _start_tracker()  # before a queue does
         if preload:
@@ -283,11 +301,14 @@ def _initialize_worker(initializer: Callable[..., object] | None, arguments: tup
     _ignore_interrupts()
     _forget_safe_path()
     threading.Thread(target=_exit_with_parent, name="flobc-parent", daemon=True).start()
+
     # A task's own processes must start as in its script. Spawned workers of a DataLoader would need a dataset that can
     # be pickled, and import torch for each pass.
     multiprocessing.set_start_method(None, force=True)
+
     os.dup2(2, 1)
     sys.stdout = sys.stderr  # unlike stdout it is flushed at each line, so a killed worker loses no output
+
     try:
         if initializer is not None:
             initializer(*arguments)

@@ -39,7 +39,7 @@ def _get_box_encoder(owner: bytes) -> Callable[[bytes, tuple[bytes, ...]], bytes
 def encrypt_chunks(
     chunks: Sequence[bytes], trainer: Identity, context: bytes, recipients: Sequence[bytes]
 ) -> tuple[bytes, ...]:
-    """Encrypt an update for the validators (PRIV-4).
+    """Encrypt an update for the validators (PRIV-4, PRIV-5).
 
     The secret depends on the chunks too. So the same update is always encrypted in the same way, and a trainer can
     repeat it after a crash. But different updates never share a secret, even if an operator creates the same chain

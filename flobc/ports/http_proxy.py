@@ -29,14 +29,20 @@ class HttpProxy:
 
     @classmethod
     def from_url(cls, url: str) -> HttpProxy:
-        """Return the proxy at ``http://[user:password@]host:port``. **Raises** UsageError, without quoting the URL."""
+        """Return the proxy at ``http://[user:password@]host:port``.
+
+        Raises:
+            UsageError: If the URL has another form. The message does not quote it, because it may have a password.
+        """
         match = _URL.fullmatch(url)
         if match is None or int(match[3]) > 0xFFFF:
             raise UsageError(
                 "The address of the HTTP proxy is not of the form http://[user:password@]host:port, with only letters, "
                 "digits and -._~!$&'()*+,;= in user and password; correct it."
             )
-        return cls(f"{match[2]}:{match[3]}", match[1])
+
+        login, host, port = match.groups()
+        return cls(f"{host}:{port}", login)
 
     @property
     def url(self) -> str:
@@ -44,10 +50,15 @@ class HttpProxy:
         return f"http://{self.address}" if self.login is None else f"http://{self.login}@{self.address}"
 
     def connect(self, server: str) -> socket.socket:
-        """Return a tunnel to ``server`` (``host:port``). **Raises** OSError."""
+        """Return a tunnel to ``server`` (``host:port``).
+
+        Raises:
+            OSError: If the proxy is unreachable, refuses the tunnel, or does not answer in HTTP.
+        """
         headers = {"Host": server}
         if self.login is not None:
             headers["Proxy-Authorization"] = f"Basic {base64.b64encode(self.login.encode()).decode()}"
+
         with closing(http.client.HTTPConnection(self.address, timeout=CONNECT_S)) as connection:
             try:
                 connection.set_tunnel(server, headers=headers)
@@ -60,8 +71,12 @@ class HttpProxy:
     def require_tunnel(self, servers: Sequence[str]) -> None:
         """Check that the proxy opens a tunnel to one of these servers. Client libraries do not say why it does not.
 
-        **Raises** UsageError if the proxy refuses the login or the server, TransientError if the proxy or the server is
-        unreachable.
+        Args:
+            servers: One or more addresses (``host:port``). If all fail, the error names the last.
+
+        Raises:
+            UsageError: If the proxy refuses the login or the server.
+            TransientError: If the proxy or the server is unreachable.
         """
         for server in map(str.strip, servers):
             try:
@@ -70,13 +85,22 @@ class HttpProxy:
                 reason = str(error)
             else:
                 return
+
         self.raise_refusal(server, reason)
         raise TransientError(
             f"Cannot reach {server} through the HTTP proxy at {self.address} ({reason}); trying again.", _RETRY_DELAY_S
         )
 
     def raise_refusal(self, server: str, reason: str) -> None:
-        """**Raises** UsageError if ``reason``, the text of an error of ``connect``, is a refusal by the proxy."""
+        """Raise an error if a failure of ``connect`` was a refusal by the proxy.
+
+        Args:
+            server: The address to which the tunnel was to lead.
+            reason: The text of the error that ``connect`` raised.
+
+        Raises:
+            UsageError: If the proxy answered with the status 401, 403, 405 or 407.
+        """
         if refusal := _REFUSED.match(reason):
             raise UsageError(
                 f"The HTTP proxy at {self.address} refuses a tunnel to {server} ({refusal[1]}); correct its user and "

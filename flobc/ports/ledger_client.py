@@ -36,13 +36,34 @@ class TrainerNotice(NamedTuple):
 
 
 class ModelSource(Protocol):
-    """Nodes that have models and steps. Both methods check the digest, and raise TransientError if no node answers."""
+    """Nodes that have models and steps. Both methods check what they receive against its digest."""
 
     def get_model(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, or None. **Shapes**: (D,)."""
+        """Fetch a model.
+
+        Args:
+            digest: The model's Merkle root, as a block's header has it (AGG-3).
+
+        Returns:
+            The model, of shape (D,), or None if no node has it.
+
+        Raises:
+            TransientError: If no node answers.
+        """
 
     def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
-        """Return the step with this digest, or None. ``size_bytes`` is the size of the chain's steps."""
+        """Fetch the encoded step from one model to the next.
+
+        Args:
+            digest: The ``model_step`` of a block's header (AGG-50).
+            size_bytes: The size of the chain's steps.
+
+        Returns:
+            The step, or None if no node has it.
+
+        Raises:
+            TransientError: If no node answers.
+        """
 
 
 class LedgerPeer(ModelSource, Protocol):
@@ -55,7 +76,12 @@ class LedgerPeer(ModelSource, Protocol):
         """Return the block at this height with its body, or None."""
 
     def list_blocks(self, height: int, limit: int = 0) -> list[Block]:
-        """Return consecutive blocks from ``height`` on, with empty bodies: at most ``limit``, unless it is 0."""
+        """Return consecutive certified blocks with empty bodies.
+
+        Args:
+            height: The height of the first one.
+            limit: The most blocks to return. With 0, the replica's own limit ``MAX_PAGE`` applies.
+        """
 
     def follow(self, height: int) -> Iterator[Block]:
         """Yield each certified block from ``height`` on, with an empty body.
@@ -70,7 +96,15 @@ class LedgerPeer(ModelSource, Protocol):
         """Return the encoded core state with this digest, or None."""
 
     def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
-        """Return what the state with this digest has about ``keys``, or None. The caller must check it (CHAIN-47)."""
+        """Fetch the part of a core state that concerns some trainers (CHAIN-47).
+
+        Args:
+            digest: The ``state`` of a block's header.
+            keys: The public keys of trainers and invitations, at most ``MAX_KEYS``.
+
+        Returns:
+            The proof, which the caller must check, or None if the replica does not have this state.
+        """
 
     def list_notices(self, trainers: Sequence[bytes]) -> list[TrainerNotice]:
         """Return the replica's notices about these trainers."""
@@ -92,13 +126,24 @@ class LedgerPeer(ModelSource, Protocol):
 
 
 def find_reconfiguration(ledger: LedgerPeer, height: int) -> CertifiedHeader | None:
-    """Return the unchecked reconfiguration at this height, or None. **Raises** TransientError, DataError.
+    """Fetch the header of a block that changed the configuration.
 
-    If the ledger has deleted the block, its checkpoint has the header.
+    Args:
+        ledger: The replica to ask. If it has deleted the block, its checkpoint has the header.
+        height: The block's height.
+
+    Returns:
+        The header with its certificate, which the caller must check, or None if the replica does not have it.
+
+    Raises:
+        TransientError: If the replica is unreachable.
+        DataError: If its checkpoint cannot be read.
     """
     with suppress(DataError):
-        for block in ledger.list_blocks(height, 1):
-            return block.certified_header
+        blocks = ledger.list_blocks(height, 1)
+        if blocks:
+            return blocks[0].certified_header
+
     checkpoint = ledger.get_checkpoint()
     return None if checkpoint is None else checkpoint.find_reconfiguration(height)
 

@@ -22,7 +22,9 @@ class ObjectStore(Protocol):
         """Open a file for reading. The result can seek."""
 
     def writing(self, name: str) -> AbstractContextManager[IO[bytes]]:
-        """Context manager: yield a file to write to. The file appears under ``name`` when the ``with`` block succeeds.
+        """Return a context manager that yields a file to write to.
 
-        After an error or a crash, nothing appears. An existing file is replaced.
+        Args:
+            name: The name under which the file appears when the ``with`` block succeeds, in place of an existing one.
+                After an error or a crash, nothing appears.
         """

@@ -22,15 +22,23 @@ class Scaler(Protocol):
     def validate_replicas(self, role: ScaledRole, replicas: int) -> None:
         """Check that ``set_replicas`` would succeed, without changing anything.
 
-        **Raises** UsageError, which says what to do.
+        Args:
+            role: Whether trainers or validators are meant.
+            replicas: How many of them should run.
+
+        Raises:
+            UsageError: If that is impossible. The message says what to do.
         """
 
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
-        """Start or stop nodes until ``replicas`` nodes are running.
+        """Start or stop nodes. The nodes that run are always those with the lowest numbers.
 
-        The nodes that run are always those with the lowest numbers.
+        Args:
+            role: Whether trainers or validators are meant.
+            replicas: How many of them should run.
 
-        **Raises** UsageError if that is impossible. In this case, no node was started or stopped.
+        Raises:
+            UsageError: If that is impossible. In this case, no node was started or stopped.
         """
 
     def is_ready(self, role: ScaledRole) -> bool:
@@ -43,10 +51,11 @@ class Usage:
 
     The load of a machine is the difference between two readings, divided by the time between them.
 
-    - ``at_s``: time of the reading. Its zero point is arbitrary, but the same for all readings.
-    - ``cpu_s``: CPU seconds of each role, summed over its nodes.
-    - ``machine_s``: busy seconds of each machine, summed over its cores.
-    - ``cores``: number of cores of each machine.
+    Attributes:
+        at_s: The time of the reading. Its zero point is arbitrary, but the same for all readings.
+        cpu_s: The CPU seconds of each role, summed over its nodes.
+        machine_s: The busy seconds of each machine, summed over its cores.
+        cores: The number of cores of each machine.
     """
 
     at_s: float
@@ -59,4 +68,8 @@ class UsageMeter(Protocol):
     """Reads how much CPU time a system uses."""
 
     def read(self) -> Usage:
-        """Return the CPU seconds used so far; empty if they are not available. **Raises** TransientError."""
+        """Return the CPU seconds used so far; empty if they are not available.
+
+        Raises:
+            TransientError: If the system that runs the nodes is unreachable.
+        """

@@ -16,10 +16,13 @@ class Scheduler(Protocol):
         """Milliseconds since the scheduler started."""
 
     def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
-        """Run ``work`` on a worker thread; then call ``done`` with its result on the loop.
+        """Start a job, and return at once.
 
-        ``kind`` groups jobs that take about equally long. ``duration_ms`` is how long the job takes on a virtual clock;
-        a real clock ignores it.
+        Args:
+            kind: Groups jobs that take about equally long, such as ``train``.
+            work: Runs on a worker thread. If it raises an exception, ``run_until`` raises it.
+            duration_ms: How long the job takes on a virtual clock. A real clock ignores it.
+            done: Called on the loop with the result of ``work``.
         """
 
     def call_later(self, delay_ms: int, callback: Callable[[], None]) -> None:
@@ -29,4 +32,11 @@ class Scheduler(Protocol):
         """Call ``callback`` on the loop as soon as possible. This is the only method that other threads may call."""
 
     def run_until(self, finished: Callable[[], bool]) -> bool:
-        """Run the loop until ``finished()`` returns True. Return False if no job or timer is left before that."""
+        """Run the loop on the calling thread.
+
+        Args:
+            finished: Asked before the first event and after each one. The loop ends when it returns True.
+
+        Returns:
+            False if no job or timer was left before that.
+        """

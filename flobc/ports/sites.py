@@ -69,7 +69,7 @@ class Assignment:
 class Runner(Protocol):
     """Starts and stops the supervisors of studies, each isolated from the site and from other studies.
 
-    No supervisor outlives the site for long. All methods return soon, and **raise** FlobcError if they fail.
+    No supervisor outlives the site for long. All methods return soon, and raise FlobcError if they fail.
     """
 
     def is_isolating(self) -> bool:
@@ -95,9 +95,18 @@ class Proxy(Protocol):
     """The site's HTTP proxy, which is the only route out of a sandbox or a study's pod."""
 
     def admit(self, assignment: Assignment, address: str) -> Mapping[str, str]:
-        """Create a login, and return the variables with which programs use it at the proxy's ``host:port``.
+        """Create a login for a study or a job.
 
-        A study's input must exist. **Raises** FlobcError, OSError.
+        Args:
+            assignment: What is about to start. A study's input must exist.
+            address: The proxy's ``host:port``, as the study's programs reach it.
+
+        Returns:
+            The environment variables with which these programs use the login.
+
+        Raises:
+            FlobcError: If the study's input is invalid.
+            OSError: If it cannot be read.
         """
 
     def dismiss(self, name: str) -> None:
@@ -108,7 +117,10 @@ class Proxy(Protocol):
 
 
 class Inbox(Protocol):
-    """The requests that wait for a site. Their names and contents are unchecked. Methods **raise** FlobcError."""
+    """The requests that wait for a site. Their names and contents are unchecked.
+
+    All methods raise FlobcError if they fail.
+    """
 
     def read_all(self, queue: Queue) -> Mapping[str, bytes]:
         """Return the requests in a queue by name."""
@@ -121,7 +133,7 @@ class Inbox(Protocol):
 
 
 class SiteClient(Protocol):
-    """How a command reaches a site. It never gets a secret. Methods **raise** FlobcError."""
+    """How a command reaches a site. It never gets a secret. All methods raise FlobcError if they fail."""
 
     def read(self, name: str) -> bytes | None:
         """Return a file of the site's folder ``public``, such as ``overview.json``, or None if it does not exist."""
@@ -136,7 +148,13 @@ class SiteClient(Protocol):
         """Return the name of the person who runs the command, or an empty text."""
 
     def submit(self, queue: Queue, name: str, request: bytes) -> None:
-        """Leave a request of at most a megabyte. ``name`` consists of letters and digits."""
+        """Leave a request for the site.
+
+        Args:
+            queue: The queue of researchers or that of stewards.
+            name: Identifies the request in its queue. It consists of letters and digits.
+            request: Its content, of at most a megabyte.
+        """
 
     def retract(self, queue: Queue, name: str) -> None:
         """Remove a request that the site has not taken yet, if it exists."""

@@ -27,10 +27,17 @@ class RecordLog(Protocol):
     """An append-only sequence of byte records. Their order is the order of the chain."""
 
     def append(self, record: bytes) -> int:
-        """Append a record and return its offset. Once this returns, a crash does not lose the record.
+        """Append a record. Once this returns, a crash does not lose it.
 
-        **Raises** LocalProtocolError for an empty record, and OSError if the disk is full; in both cases, nothing was
-        appended.
+        Args:
+            record: The encoded record, which begins with its type (WIRE-10).
+
+        Returns:
+            Its offset, counted from 0.
+
+        Raises:
+            LocalProtocolError: If the record is empty.
+            OSError: If the disk is full. After either error, nothing was appended.
         """
 
     def read(self, start: int = 0) -> Iterator[bytes]:
@@ -41,9 +48,11 @@ class RecordLog(Protocol):
 
 
 def require_record(record: bytes) -> None:
-    """Check that a record may enter a log (WIRE-10). **Raises** LocalProtocolError if it is empty.
+    """Check that a record may enter a log (WIRE-10).
 
-    In a file, an empty record would look like the zeros that a power failure can leave behind.
+    Raises:
+        LocalProtocolError: If it is empty. In a file, an empty record would look like the zeros that a power failure
+            can leave behind.
     """
     if not record:
         raise LocalProtocolError("WIRE-10", "a record with a type byte", "no bytes")
@@ -56,9 +65,13 @@ class BlockStore(Protocol):
     """
 
     def append(self, block: Block) -> bool:
-        """Append the next block. Return False if its parent is not the newest block.
+        """Append the next block.
 
-        In that case another process has already appended a block.
+        Args:
+            block: A certified block with its body. The store checks only its parent.
+
+        Returns:
+            False if its parent is not the newest block. Another process has then already appended a block.
         """
 
     def get(self, height: int) -> Block | None:
@@ -108,12 +121,17 @@ MAX_MODEL_BYTES = 1 << 32
 
 @dataclass(frozen=True)
 class Payload:
-    """An update's signed header and its encoded chunks, which match the header's Merkle root."""
+    """An update as it is published.
+
+    Attributes:
+        header: Its signed header.
+        chunks: Its encoded chunks, which match the header's Merkle root.
+        chunk_digests: The digests of the chunks, if the sender has already computed them for the root; otherwise empty.
+    """
 
     header: UpdateHeader
     chunks: Sequence[bytes]
     chunk_digests: tuple[bytes, ...] = field(default=(), compare=False, repr=False)
-    """The digests of the chunks, if the sender has already computed them for the root; otherwise empty."""
 
 
 class PayloadStore(Protocol):
@@ -133,13 +151,35 @@ class PayloadStore(Protocol):
 
 
 class LocalStateStore(Protocol):
-    """The states that trainers keep for themselves. ``number`` is a training's round, and ``k`` counts within it."""
+    """The states that trainers keep for themselves from one training to the next."""
 
     def read(self, trainer: int, number: int, k: int = 0) -> bytes:
-        """Return the state that the last training before this one left, or no bytes. **Raises** DataError."""
+        """Return the state with which a training starts.
+
+        Args:
+            trainer: The trainer's number.
+            number: The training's round.
+            k: The training's number within that round, from 0.
+
+        Returns:
+            What the last training before this one left, or no bytes if there was none.
+
+        Raises:
+            DataError: If the state cannot be read.
+        """
 
     def write(self, trainer: int, number: int, k: int, state: bytes) -> None:
-        """Store the state that this training leaves. **Raises** DataError."""
+        """Store the state that a training leaves.
+
+        Args:
+            trainer: The trainer's number.
+            number: The training's round.
+            k: The training's number within that round, from 0.
+            state: The state, as the task encoded it.
+
+        Raises:
+            DataError: If the state cannot be written.
+        """
 
 
 class Readable(Protocol[V_co]):
@@ -210,8 +250,13 @@ class SealStore(Protocol):
     def save(self, seal: Seal) -> None:
         """Store a seal durably. Once this returns, a power failure does not lose it.
 
-        **Raises** LocalProtocolError if the store has a different seal for this height, or a seal for a greater height.
-        Then another process uses the same key and directory.
+        Args:
+            seal: The signed seal, which must not have been sent yet.
+
+        Raises:
+            LocalProtocolError: If the store has a different seal for this height, or a seal for a greater height. Then
+                another process uses the same key and directory.
+            OSError: If the disk does not take it.
         """
 
     def load(self, validator: bytes) -> Seal | None:
@@ -250,9 +295,13 @@ class SecretStore(Protocol):
 def require_sealing(seal: Seal, last: Seal | None) -> None:
     """Check that a validator whose last seal is ``last`` may make ``seal`` (ROUND-15).
 
-    **Raises** LocalProtocolError.
+    Raises:
+        LocalProtocolError: If it has sealed another header of this chain, at the same or a greater height.
     """
-    if last is not None and last.chain == seal.chain and last.height >= seal.height and last.header != seal.header:
+    if last is None or last.chain != seal.chain:
+        return
+
+    if last.height >= seal.height and last.header != seal.header:
         actual = f"a new seal for height {seal.height} after one for height {last.height}"
         raise LocalProtocolError("ROUND-15", "one seal per height, in ascending order", actual)
 
@@ -266,7 +315,8 @@ class StateStore(Protocol):
     def get(self, digest: bytes) -> bytes | None:
         """Return the encoded state with this digest, or None if it is not stored.
 
-        **Raises** DataError if the stored data has another digest.
+        Raises:
+            DataError: If the stored data has another digest.
         """
 
     def drop(self, digest: bytes) -> None:
@@ -280,7 +330,11 @@ class CheckpointStore(Protocol):
         """Store a checkpoint."""
 
     def get(self, height: int) -> Checkpoint | None:
-        """Return the checkpoint at this height, or None. **Raises** DataError if it is damaged."""
+        """Return the checkpoint at this height, or None.
+
+        Raises:
+            DataError: If it is damaged.
+        """
 
     def list_heights(self) -> list[int]:
         """Return the heights of all checkpoints in ascending order."""
@@ -290,7 +344,16 @@ class CheckpointStore(Protocol):
 
 
 def require_state(digest: bytes, state: bytes, location: object) -> None:
-    """Check that the state read from ``location`` has this digest. **Raises** DataError if not."""
+    """Check a state that a store has read.
+
+    Args:
+        digest: The digest under which it was stored.
+        state: Its encoded bytes.
+        location: The file or server from which they came, for the message.
+
+    Raises:
+        DataError: If the bytes have another digest.
+    """
     if compute_state_digest(state) != digest:
         raise DataError(
             f"The state {digest.hex()} in {location} is damaged: its digest is wrong. Fetch it from another ledger."
@@ -318,10 +381,13 @@ class Usage:
 
 @dataclass(frozen=True)
 class ReadingStores:
-    """What a validator stores to read updates: its reading keys, and the secrets of the updates that it has read.
+    """What a validator stores to read encrypted updates.
 
-    ``secrets`` is None if the validator keeps no secrets (PRIV-8). ``payloads`` is only needed to forget updates.
-    ``drop_sessions`` makes all readers forget the session secrets that deleted keys have opened (PRIV-7).
+    Attributes:
+        keys: Its private reading keys (PRIV-7).
+        secrets: The secrets of the updates that it has read, or None if it keeps no secrets (PRIV-8).
+        payloads: Its payloads, which are only needed here to forget updates.
+        drop_sessions: Makes all readers forget the session secrets that deleted keys have opened (PRIV-7).
     """
 
     keys: ReadingKeyStore
@@ -330,16 +396,24 @@ class ReadingStores:
     drop_sessions: Callable[[], None] = field(default=lambda: None)
 
     def drop_keys(self, below: int) -> None:
-        """Delete the reading keys with lower numbers, after all secrets were stored durably. **Raises** OSError."""
+        """Delete the reading keys with lower numbers, after all secrets were stored durably.
+
+        Raises:
+            OSError: If the secrets cannot be flushed, or a key cannot be deleted.
+        """
         if self.secrets is not None:
             self.secrets.flush()
         self.keys.drop(below)
         self.drop_sessions()
 
     def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
-        """Delete the secrets and payloads for whose trainer and base ``is_forgotten`` returns True.
+        """Delete the secrets and payloads of some updates.
 
-        **Raises** OSError.
+        Args:
+            is_forgotten: Returns whether to delete an update, given its trainer's key and its base height.
+
+        Raises:
+            OSError: If the disk fails.
         """
         if self.secrets is not None:
             self.secrets.forget(is_forgotten)

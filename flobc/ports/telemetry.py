@@ -57,9 +57,13 @@ class Tracer:
     """
 
     def start(self, name: str, parent: str = "", links: Sequence[str] = (), **attributes: str | int) -> Span:
-        """Start a span as a child of ``parent``. If ``parent`` is empty, start a new trace.
+        """Start a span, which the caller must end.
 
-        ``links`` are the ``traceparent`` values of other spans that led to this one.
+        Args:
+            name: The kind of work, such as ``train``.
+            parent: The ``traceparent`` of the span's parent. If it is empty, the span starts a new trace.
+            links: The ``traceparent`` values of other spans that led to this one.
+            **attributes: What the span records, such as the update's id.
         """
         return NO_SPAN
 
@@ -75,7 +79,11 @@ def read_traceparent(value: object) -> str:
     The version is ignored, as the standard requires. Longer values of later versions are not accepted.
     """
     match = _FORM.fullmatch(value) if isinstance(value, bytes) else None
-    return "" if match is None else f"00-{b'-'.join(match.groups()).decode()}"
+    if match is None:
+        return ""
+
+    trace_id, span_id, flags = (group.decode() for group in match.groups())
+    return f"00-{trace_id}-{span_id}-{flags}"
 
 
 def get_trace_id(trace: str) -> str:
@@ -95,7 +103,7 @@ def get_current_trace() -> str:
 
 @contextlib.contextmanager
 def within(trace: str) -> Iterator[None]:
-    """Context manager: assign the work inside the block, and all jobs that it submits, to ``trace``."""
+    """Assign the work inside the block, and all jobs that it submits, to ``trace``."""
     token = _current.set(trace)
     try:
         yield
@@ -105,7 +113,7 @@ def within(trace: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def spanning(span: Span) -> Iterator[Span]:
-    """Context manager: run the block within ``span`` and end the span afterwards. An exception marks it as failed."""
+    """Run the block within ``span`` and end the span afterwards. An exception marks it as failed."""
     try:
         with within(span.trace):
             yield span

@@ -17,7 +17,12 @@ Other alerts may be temporary errors of the server.
 
 
 def connect_directly(address: str) -> socket.socket:
-    """Return a connection to ``host:port``. **Raises** OSError, and ValueError if the port is not a number."""
+    """Return a connection to ``host:port``.
+
+    Raises:
+        OSError: If the server is unreachable.
+        ValueError: If the port is not a number.
+    """
     host, _, port = address.rpartition(":")
     return socket.create_connection((host.strip("[]"), int(port)), CONNECT_S)
 
@@ -28,28 +33,47 @@ def ask_for_expiry(
     connect: Callable[[str], socket.socket] = connect_directly,
     server_name: str | None = None,
 ) -> float | None:
-    """Return when the server's certificate expires, in seconds since 1970, or None if no TLS connection is made."""
-    host = server_name or address.strip().rpartition(":")[0].strip("[]")
+    """Ask a server when its certificate expires.
+
+    Args:
+        address: The server's ``host:port``.
+        context: The CAs to trust, and our own certificate.
+        connect: Opens the connection, for example through a proxy.
+        server_name: The name in the server's certificate. By default, the host of ``address``.
+
+    Returns:
+        The time in seconds since 1970, or None if no TLS connection is made.
+    """
+    host = server_name or _get_host(address)
     try:
         with connect(address.strip()) as plain, context.wrap_socket(plain, server_hostname=host) as secured:
-            return ssl.cert_time_to_seconds(str((secured.getpeercert() or {}).get("notAfter")))
+            certificate = secured.getpeercert() or {}
+            return ssl.cert_time_to_seconds(str(certificate.get("notAfter")))
     except (OSError, ValueError):
         return None
+
+
+def _get_host(address: str) -> str:
+    host, _, _ = address.strip().rpartition(":")
+    return host.strip("[]")
 
 
 def ask_for_refusal(
     address: str, context: ssl.SSLContext, connect: Callable[[str], socket.socket] = connect_directly
 ) -> str | None:
-    """Return why the server at ``address`` (``host:port``) refuses a TLS connection.
+    """Find out why a server refuses a TLS connection.
 
-    Return None if the server accepts the connection or cannot be reached.
+    Args:
+        address: The server's ``host:port``.
+        context: The CAs to trust, and our own certificate.
+        connect: Opens the connection, for example through a proxy.
+
+    Returns:
+        The reason as a phrase, or None if the server accepts the connection or cannot be reached.
     """
-    host = address.strip().rpartition(":")[0].strip("[]")
+    host = _get_host(address)
     try:
-        with (
-            connect(address.strip()) as plain,
-            context.wrap_socket(plain, server_hostname=host) as secured,
-        ):
+        with connect(address.strip()) as plain, context.wrap_socket(plain, server_hostname=host) as secured:
             # With TLS 1.3, a server checks our certificate only after our half of the handshake. Its answer would
             # be lost if we sent anything in the meantime.
             secured.settimeout(ANSWER_S)

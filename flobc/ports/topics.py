@@ -38,20 +38,35 @@ class ReadableTopic(Protocol):
         """Whether records were on their way when the last ``read`` returned none, as on a slow link."""
 
     def read(self, timeout_s: float) -> list[Entry]:
-        """Return the next records, in order within each partition; empty if none arrives before the timeout.
+        """Return the next records. A reader never skips records silently.
 
-        **Raises** TransientError while the topic is unreachable, and LogLostError if the topic or the records after the
-        current position have been deleted: a reader never skips records silently.
+        Args:
+            timeout_s: How long to wait if there is none yet.
+
+        Returns:
+            The records, in order within each partition; empty if none arrives before the timeout.
+
+        Raises:
+            TransientError: While the topic is unreachable.
+            LogLostError: If the topic, or the records after the current position, have been deleted.
         """
 
     def seek(self, positions: Mapping[int, int]) -> None:
         """Continue reading at these offsets, by partition. In all other partitions, start at the oldest record."""
 
     def ends(self) -> dict[int, int]:
-        """Return the offset after the last record, by partition. **Raises** TransientError."""
+        """Return the offset after the last record, by partition.
+
+        Raises:
+            TransientError: While the topic is unreachable.
+        """
 
     def starts(self) -> dict[int, int]:
-        """Return the offset of the oldest available record, by partition. **Raises** TransientError."""
+        """Return the offset of the oldest available record, by partition.
+
+        Raises:
+            TransientError: While the topic is unreachable.
+        """
 
     def close(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` until all appended records are acknowledged, then close all connections."""
@@ -67,29 +82,53 @@ class Topic(ReadableTopic, Protocol):
         """Return the partition that belongs to ``key``."""
 
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
-        """Append a record to the partition that belongs to ``key``. Records with the same key keep their order.
+        """Append a record. The call blocks while too many bytes wait for acknowledgement (backpressure).
 
-        The future completes once a crash of the sender or of one broker can no longer lose the record. If this takes
-        too long, the future fails with TransientError, and the record may or may not be in the topic.
+        Args:
+            key: Selects the partition. Records with the same key keep their order.
+            value: The encoded record.
+            traces: The ``traceparent`` values that readers get with it.
 
-        The call itself blocks while too many bytes wait for acknowledgement (backpressure).
+        Returns:
+            A future that completes once a crash of the sender or of one broker can no longer lose the record. If this
+            takes too long, it fails with TransientError, and the record may or may not be in the topic.
 
-        **Raises** TransientError if backpressure lasts too long, and LocalProtocolError if the record is empty
-        (WIRE-10) or too large for the topic.
+        Raises:
+            TransientError: If backpressure lasts too long.
+            LocalProtocolError: If the record is empty (WIRE-10) or too large for the topic.
         """
 
     def require_unchanged(self) -> None:
-        """Check that this is still the topic that was opened. **Raises** LogLostError, TransientError."""
+        """Check that this is still the topic that was opened.
+
+        Raises:
+            LogLostError: If it was deleted, even if a new one has its name.
+            TransientError: While the topic is unreachable.
+        """
 
     def forget(self, positions: Mapping[int, int]) -> None:
-        """Delete all records before these offsets, by partition. Any thread may call this.
+        """Delete old records. Any thread may call this.
 
-        **Raises** TransientError if the topic is unreachable, UsageError if this node may not delete records.
+        Args:
+            positions: The offset of the first record that stays, by partition.
+
+        Raises:
+            TransientError: If the topic is unreachable.
+            UsageError: If this node may not delete records.
         """
 
 
 def require_entry(key: bytes, value: bytes, max_record_bytes: int) -> None:
-    """Check that a record is valid (WIRE-10) and fits into the topic. **Raises** LocalProtocolError."""
+    """Check that a record may be appended to a topic.
+
+    Args:
+        key: The record's key, which counts towards its size.
+        value: The encoded record.
+        max_record_bytes: The topic's limit.
+
+    Raises:
+        LocalProtocolError: If the record is empty (WIRE-10) or too large (WIRE-11).
+    """
     require_record(value)
     size_bytes = len(key) + len(value)
     if size_bytes > max_record_bytes:

@@ -76,7 +76,7 @@ def count_notices(meter: Meter, notices: Sequence[Notice | TrainerNotice]) -> No
 
 
 class TrustGauges:
-    """Sets metrics of learning and trust after each block."""
+    """Sets metrics of learning and trust after each block. ``validators`` has their labels; the caller updates it."""
 
     def __init__(self, meter: Meter, validators: dict[bytes, str]) -> None:
         self._meter = meter
@@ -92,33 +92,28 @@ class TrustGauges:
         """Record the loss and the chain's ``metric`` that each validator reports for the newest model."""
         for key, report in reports.items():
             name = self._validators[key]
-            if name != OTHER:
-                self._meter.set("flobc_validator_loss", report.loss / SCORE_ONE, validator=name)
-                if (value := read_metric(report.metric)) is not None:
-                    self._meter.set("flobc_validator_metric", value / SCORE_ONE, validator=name, metric=metric)
+            if name == OTHER:
+                continue
+
+            self._meter.set("flobc_validator_loss", report.loss / SCORE_ONE, validator=name)
+            value = read_metric(report.metric)
+            if value is not None:
+                self._meter.set("flobc_validator_metric", value / SCORE_ONE, validator=name, metric=metric)
 
     def on_block(self, state: ChainState, *, live: bool) -> None:
         """Record the newest certified block, and the trainers' trust after it.
 
         Count the block's updates only if ``live``.
         """
-        header = state.head.header
-        decisions = state.head.body.decisions
         self._add_labels(state)
-        if header.configured_at != self._configured_at:
-            # Other validators have other data, so their loss starts a new series.
-            self._configured_at = header.configured_at
-            self._meter.clear("flobc_model_loss")
-        if header.loss is not None:
-            self._meter.set("flobc_model_loss", header.loss / SCORE_ONE, configured_at=str(header.configured_at))
-        if (value := header.metric) is None:
-            self._meter.clear("flobc_model_metric")  # the last value is that of an older model
-        else:
-            self._meter.set("flobc_model_metric", value / SCORE_ONE, metric=state.genesis.metric_name)
+        self._set_model_quality(state)
+
+        decisions = state.head.body.decisions
         if decisions and has_scores(state.genesis):
             scores = sorted(decision.score for decision in decisions)
             self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
-        self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.share for decision in decisions))
+        self._set_tops("flobc_weight_top_share_ratio", compute_shares(decision.share for decision in decisions))
+
         self._set_trust(state)
         self._set_recent_rounds(state)
         if state.params.scoring.mode == "joint":
@@ -126,14 +121,30 @@ class TrustGauges:
         if live:
             self._count(state.head)
 
+    def _set_model_quality(self, state: ChainState) -> None:
+        header = state.head.header
+        if header.configured_at != self._configured_at:
+            # Other validators have other data, so their loss starts a new series.
+            self._configured_at = header.configured_at
+            self._meter.clear("flobc_model_loss")
+        if header.loss is not None:
+            self._meter.set("flobc_model_loss", header.loss / SCORE_ONE, configured_at=str(header.configured_at))
+
+        if header.metric is None:
+            self._meter.clear("flobc_model_metric")  # the last value is that of an older model
+        else:
+            self._meter.set("flobc_model_metric", header.metric / SCORE_ONE, metric=state.genesis.metric_name)
+
     def _set_trust(self, state: ChainState) -> None:
         by_trainer = compute_trust_shares(state.params.trust, state.core.trust)
         shares = sorted(by_trainer.values())
         if not shares:
             return
+
         self._set_quantiles("flobc_trust_share_ratio", shares)
         self._set_tops("flobc_trust_top_share_ratio", shares)
         self._meter.set("flobc_trust_gini_ratio", compute_gini(shares))
+
         for key, share in by_trainer.items():
             name = self._name(key)
             if name != OTHER:
@@ -156,7 +167,9 @@ class TrustGauges:
 
     def _set_by_trainer(self, metric: str, values: Mapping[bytes, float]) -> None:
         """Set a gauge for exactly these trainers, so that the line of one that has left ends."""
-        named = {name: value for key, value in values.items() if (name := self._name(key)) != OTHER}
+        named = {self._name(key): value for key, value in values.items()}
+        named.pop(OTHER, None)
+
         if self._shown.get(metric, set()) - named.keys():
             self._meter.clear(metric)
         self._shown[metric] = set(named)
@@ -166,9 +179,10 @@ class TrustGauges:
     def _set_contributions(self, state: ChainState) -> None:
         estimates = estimate_block(state.head)
         self._accounts.append([(key, account) for key, account in estimates if self._name(key) != OTHER])
-        tally = ContributionTotals(state.genesis)
-        tally.add(itertools.chain.from_iterable(self._accounts))
-        values = {item.trainer: item.value for item in tally.rank()}
+
+        totals = ContributionTotals(state.genesis)
+        totals.add(itertools.chain.from_iterable(self._accounts))
+        values = {item.trainer: item.value for item in totals.rank()}
         for key, name in self._trainers.items():
             self._meter.set("flobc_trainer_contribution", values.get(key, 0.0), trainer=name)
 
@@ -194,12 +208,14 @@ class TrustGauges:
             self._meter.set(name, get_quantile(ordered, quantile), quantile=f"{quantile:g}")
 
     def _set_tops(self, name: str, shares: Sequence[float]) -> None:
+        """Set the sum of the largest 1, 3 and 10 of these shares, which are in ascending order."""
+        if not shares:
+            return
         for top in TOPS:
-            if shares:
-                self._meter.set(name, sum(shares[-top:]), top=str(top))
+            self._meter.set(name, sum(shares[-top:]), top=str(top))
 
 
-def divide_whole(amounts: Iterable[int]) -> list[float]:
+def compute_shares(amounts: Iterable[int]) -> list[float]:
     """Return each amount's share of the sum, in ascending order. Return an empty list if the sum is 0."""
     ordered = sorted(amounts)
     whole = sum(ordered)
@@ -223,7 +239,7 @@ SHOWN_DIGITS = 16
 HEARD_ROUNDS = 5
 """A validator counts as heard if it sent a message in the last rounds. This is the number of these rounds."""
 _LATE_RULES = ("ROUND-13", "ROUND-14", "ROUND-15", "JOINT-5")
-"""Rules that a correct ready, seal or assessment breaks if it arrives after a quorum has gone on. This is normal."""
+"""Rules that a correct ready, seal or assessment breaks if it arrives after a quorum has continued. This is normal."""
 _LATE_TYPES = (3, 4, 11)
 """First bytes of readys, seals and assessments (WIRE-10). Of the refused records, only these are decoded again."""
 
@@ -334,10 +350,15 @@ class CurrentNotices:
 class ChainMetrics:
     """Turns each step of the chain into metrics. Its methods run on the loop.
 
-    After a restart, a service reads some records again that it has already counted. Until ``live`` is set, records
+    After a restart, a service reads some records again that it has already counted. Until ``start_counting``, records
     therefore change gauges but no counters. If a ledger's store was wiped, the ledger reads the whole log again.
-    Records that it reads for the second time change no metric. The block of the initial ``state`` counts as new,
-    because its age is unknown.
+    Records that it reads for the second time change no metric.
+
+    Args:
+        meter: Receives the metrics.
+        state: The state from which the service starts. Its block counts as new, because its age is unknown.
+        annotations: Names and sites for the notices and the log.
+        notices: Receives the notices about trainers after each block. By default, a new object.
     """
 
     def __init__(
@@ -350,38 +371,44 @@ class ChainMetrics:
         self.notices = notices or CurrentNotices()
         self._meter = meter
         self._annotations = annotations
-        self._later_names: int | None = None
-        self._names: dict[bytes, str] = {}
-        self._described: tuple[int, int] | None = None
-        self._standing = TrustGauges(meter, self._names)
+        self._is_counting = False
+        self._newest_height = state.height
+
+        self._description_key: tuple[int, int] | None = None
+        self._validator_names: dict[bytes, str] = {}
+        self._trust_gauges = TrustGauges(meter, self._validator_names)
+        self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)  # the validators of each recent round
+        self._stage_started_s: float | None = None
+        self._last_block_s: float | None = None
+
         self._watch = NoticeWatch(state.params, sites=annotations.sites)
-        self._told: set[Kind] = set()
-        self._convergence_told_at: int | None = None
-        self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
-        self._passed_s: float | None = None
-        self._last_s: float | None = None
-        self._newest = state.height
-        self.live = False
+        self._num_names: int | None = None
+        self._logged_kinds: set[Kind] = set()
+        self._convergence_logged_at: int | None = None
+
         self._describe(state)
         note_height(meter, state.height)
         self._begin_counters()
 
     def start_counting(self) -> None:
         """Let all further records change the counters too. Call this when the service has caught up with the log."""
-        self.live = True
+        self._is_counting = True
 
     def _describe(self, state: ChainState) -> None:
         """Describe the configuration and name its validators, if they or the number of trainers have changed."""
-        described = compute_description_key(state)
-        if described == self._described:
+        description_key = compute_description_key(state)
+        if description_key == self._description_key:
             return
-        if self._described is None or self._described[0] != state.configured_at:
-            self._names |= build_validator_names(state)
+
+        is_reconfigured = self._description_key is None or self._description_key[0] != state.configured_at
+        if is_reconfigured:
+            self._validator_names |= build_validator_names(state)
             for name in ("flobc_validator_loss", "flobc_validator_metric"):
                 self._meter.clear(name)  # those of validators that have left would stay forever
             for key in state.validators:
-                self._meter.add("flobc_ready_mismatches_total", 0, validator=self._names[key])
-        self._described = described
+                self._meter.add("flobc_ready_mismatches_total", 0, validator=self._validator_names[key])
+
+        self._description_key = description_key
         describe_chain(self._meter, state)
 
     def _begin_counters(self) -> None:
@@ -393,17 +420,19 @@ class ChainMetrics:
         for reason in Reason:
             self._meter.add("flobc_updates_decided_total", 0, reason=reason.name.lower())
         self._meter.add("flobc_updates_late_total", 0, reason="lacked_votes")
-        for level in list(Backstop)[1:]:
-            self._meter.add("flobc_backstops_total", 0, level=level.name.lower())
+        for level in Backstop:
+            if level is not Backstop.NONE:
+                self._meter.add("flobc_backstops_total", 0, level=level.name.lower())
 
     def on_record(self, step: Step) -> None:
         """Update metrics after a record that changed the chain's state. Ignore records that are read again."""
         before = step.before
         after = step.after
         has_block = step.committed is not None
-        first_unread_height = self._newest + 1 if has_block else self._newest
+        first_unread_height = self._newest_height + 1 if has_block else self._newest_height
         if after.height < first_unread_height:
             return
+
         if has_block or step.is_recovery:
             self._describe(after)
         if step.is_recovery:
@@ -411,29 +440,40 @@ class ChainMetrics:
         if has_block or after.core.approvals is not before.core.approvals:
             self._meter.set("flobc_validators_unconfirmed", len(list_unconfirmed(after)))
         if after.core.reports is not before.core.reports:
-            self._standing.on_reports(after.core.reports, after.genesis.metric_name)
+            self._trust_gauges.on_reports(after.core.reports, after.genesis.metric_name)
+
+        # The block comes first, because the same record may also close the next round.
         if has_block:
             self._end_stage("seal")
             self._on_block(after)
+        self._follow_round(step)
+
+    def _follow_round(self, step: Step) -> None:
+        """Measure the stage of the open round that this record has ended, if any."""
+        before = step.before
+        after = step.after
         if after.scoring is not None and before.scoring is None:
             self._end_stage("collect")
+
         closed = after.closed
         if closed is None:
             return
+
+        was_unlocked = before.closed is not None and before.closed.locked is None
         if step.closed is not None:
             self._end_stage("collect" if before.scoring is None else "score")
             dropped = before.core.pending.keys() - after.core.pending.keys() - set(closed.body.updates)
-            if dropped and self.live:
+            if dropped and self._is_counting:
                 self._meter.add("flobc_updates_late_total", len(dropped), reason="lacked_votes")
-        elif closed.locked is not None and before.closed is not None and before.closed.locked is None:
+        elif was_unlocked and closed.locked is not None:
             self._end_stage("aggregate")
-            for key, proposal in closed.readys.items():
-                self._compare(key, proposal.result, closed.locked.result)
+            for key, ready in closed.readys.items():
+                self._compare(key, ready.result, closed.locked.result)
             self._heard[-1].update(closed.readys)
 
     def on_refused(self, step: Step) -> None:
         """Update metrics after a record that the chain refused."""
-        if step.broken is None or not self.live or step.after.height < self._newest:
+        if step.broken is None or not self._is_counting or step.after.height < self._newest_height:
             return
         self._meter.add("flobc_records_refused_total", rule=step.broken.rule)
         if step.broken.rule in _LATE_RULES and step.record[0] in _LATE_TYPES:
@@ -444,93 +484,107 @@ class ChainMetrics:
         message = read_record(record)
         if not isinstance(message, Ready | Seal | Assessment) or message.height < state.height:
             return
+
         self._heard[-1].add(message.validator)
-        if isinstance(message, Ready):
-            if state.closed is not None and message.height == state.closed.height:
-                if state.closed.locked is not None:
-                    self._compare(message.validator, message.result, state.closed.locked.result)
-            elif message.height == state.height:
-                self._compare(message.validator, message.result, state.head.result)
+        if not isinstance(message, Ready):
+            return
+
+        closed = state.closed
+        if closed is not None and message.height == closed.height:
+            if closed.locked is not None:
+                self._compare(message.validator, message.result, closed.locked.result)
+        elif message.height == state.height:
+            self._compare(message.validator, message.result, state.head.result)
 
     def _compare(self, validator: bytes, result: RoundResult, agreed: RoundResult) -> None:
-        if self.live and result != agreed:
-            self._meter.add("flobc_ready_mismatches_total", validator=self._names[validator])
+        if self._is_counting and result != agreed:
+            self._meter.add("flobc_ready_mismatches_total", validator=self._validator_names[validator])
 
     def _end_stage(self, stage: str) -> None:
         now_s = time.monotonic()
-        if self.live and self._passed_s is not None:
-            self._meter.observe("flobc_round_stage_seconds", now_s - self._passed_s, stage=stage)
-        self._passed_s = now_s
+        if self._is_counting and self._stage_started_s is not None:
+            self._meter.observe("flobc_round_stage_seconds", now_s - self._stage_started_s, stage=stage)
+        self._stage_started_s = now_s
 
     def _on_block(self, state: ChainState) -> None:
         block = state.head
         meter = self._meter
-        self._newest = block.height
+        self._newest_height = block.height
         note_height(meter, block.height)
         meter.set("flobc_updates_pending", len(state.core.pending))
         meter.set("flobc_trainers", len(state.core.trainers), standing="admitted")
         meter.set("flobc_trainers", len(state.round_view.active), standing="active")
+
         self._heard[-1].update(vote.validator for votes in block.body.votes for vote in votes.votes)
         self._heard[-1].update(seal.validator for seal in block.certificate)
-        meter.set("flobc_validators_heard", len(set().union(*self._heard).intersection(state.validators)))
+        heard = set().union(*self._heard)
         self._heard.append(set())
+        meter.set("flobc_validators_heard", len(heard.intersection(state.validators)))
         meter.set("flobc_validators_absent", len(state.core.absent))
-        self._review(state)
-        self._note_convergence(state)
-        self._standing.on_block(state, live=self.live)
-        if self.live:
-            self._count(block)
-            if block.header.next_configuration is not None:
-                logger.info(
-                    "block %d changed the configuration; %d validators are in force",
-                    block.height,
-                    len(state.validators),
-                )
 
-    def _review(self, state: ChainState) -> None:
+        self._update_notices(state)
+        self._note_convergence(state)
+        self._trust_gauges.on_block(state, live=self._is_counting)
+        if not self._is_counting:
+            return
+
+        self._count(block)
+        if block.header.next_configuration is not None:
+            logger.info(
+                "block %d changed the configuration; %d validators are in force", block.height, len(state.validators)
+            )
+
+    def _update_notices(self, state: ChainState) -> None:
         """Count the chain's notices. Log each new one about the whole chain; trainers log their own."""
-        if len(state.core.names) != self._later_names:  # names are only ever added
-            self._later_names = len(state.core.names)
+        if len(state.core.names) != self._num_names:  # names are only ever added
+            self._num_names = len(state.core.names)
             self._annotations = replace(self._annotations, names=get_names(state.genesis, state.core))
+
         self._watch.add(state.head)
         absent = compute_attendance(state.params, state.core).list_notices()
         for cause in CAUSES:
             self._meter.set("flobc_trainers_absent", sum(notice.cause == cause for notice in absent), cause=cause)
+
         notices = self._watch.list_notices()
         count_notices(self._meter, notices + absent)
         self.notices.replace(notices, self._annotations)
-        if not self.live:
+        if not self._is_counting:
             return
+
         general = {notice.kind: notice for notice in notices if not notice.parties}
-        for kind in sorted(general.keys() - self._told):
+        for kind in sorted(general.keys() - self._logged_kinds):
             logger.warning("%s", general[kind].describe(self._annotations))
-        self._told = set(general)
+        self._logged_kinds = set(general)
 
     def _note_convergence(self, state: ChainState) -> None:
         """Set whether the model has converged. Log it once for each configuration, because noise can end it briefly."""
         is_converged = self._watch.find_convergence()
         if is_converged is None:
             return
+
         self._meter.set("flobc_converged", int(is_converged))
-        if is_converged and self.live and self._convergence_told_at != state.head.header.configured_at:
-            self._convergence_told_at = state.head.header.configured_at
+        if is_converged and self._is_counting and self._convergence_logged_at != state.head.header.configured_at:
+            self._convergence_logged_at = state.head.header.configured_at
             logger.info("%s", describe_convergence(state.height, ANY_CHAIN, self._annotations))
 
     def _count(self, block: Block) -> None:
         now_s = time.monotonic()
         meter = self._meter
-        if self._last_s is not None:
-            meter.observe("flobc_round_seconds", now_s - self._last_s)
-        self._last_s = now_s
+        if self._last_block_s is not None:
+            meter.observe("flobc_round_seconds", now_s - self._last_block_s)
+        self._last_block_s = now_s
+
         meter.add("flobc_rounds_closed_total", closing=block.header.closing.name.lower())
         if block.header.backstop is not Backstop.NONE:
             meter.add("flobc_backstops_total", level=block.header.backstop.name.lower())
+
         for reason, count in Counter(decision.reason for decision in block.body.decisions).items():
             meter.add("flobc_updates_decided_total", count, reason=reason.name.lower())
         for decision in block.body.decisions:
             meter.observe("flobc_update_staleness_rounds", decision.staleness)
+
         for seal in block.certificate:
-            meter.add("flobc_seals_total", validator=self._names[seal.validator])
+            meter.add("flobc_seals_total", validator=self._validator_names[seal.validator])
         for evidence in block.body.evidence:
             meter.add("flobc_evidence_total", role=get_convicted_role(evidence))
 

@@ -58,7 +58,9 @@ def describe_expiry(expiry_s: float, now_s: float) -> str:
     date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expiry_s))
     if not is_expiring(expiry_s, now_s):
         return f"valid until {date}"
-    return f"{'expires' if now_s < expiry_s else 'has expired'} on {date}; renew it, or connections fail."
+
+    verb = "expires" if now_s < expiry_s else "has expired"
+    return f"{verb} on {date}; renew it, or connections fail."
 
 
 def describe_throttling(subject: str = "this service") -> str:
@@ -67,7 +69,14 @@ def describe_throttling(subject: str = "this service") -> str:
 
 
 class ConnectionMonitor:
-    """Reports in metrics, in the log and in the file ``path``. ``files`` are those of ``list_certificate_files``."""
+    """Warns of certificates that expire soon, and of Kafka's quotas: in metrics, in the log and in a file.
+
+    Args:
+        meter: Receives the time at which each certificate expires.
+        files: The certificates and CAs to watch, as ``list_certificate_files`` returns them.
+        path: The file that lists the warnings while there are any. By default, none is written.
+        clock: Returns the time in seconds since 1970.
+    """
 
     def __init__(
         self, meter: Meter, files: Mapping[str, Path], path: Path | None = None, clock: Callable[[], float] = time.time
@@ -86,7 +95,10 @@ class ConnectionMonitor:
     def list_warnings(self) -> list[str]:
         """Return the present warnings, and set the metric. The files are read again, because they may be renewed."""
         now_s = self._clock()
-        warnings = [describe_throttling()] if now_s < self._throttled_s + THROTTLED_S else []
+        warnings = []
+        if now_s < self._throttled_s + THROTTLED_S:
+            warnings.append(describe_throttling())
+
         for name, expiry_s in read_expiries(self._files).items():
             self._meter.set("flobc_certificate_expiry_timestamp_seconds", expiry_s, setting=name)
             if is_expiring(expiry_s, now_s):
@@ -100,6 +112,7 @@ class ConnectionMonitor:
             if warning not in self._warnings:
                 logger.warning("%s", warning)
         self._warnings = warnings
+
         if self._path is not None:
             with suppress(OSError):  # other parts report a full disk
                 if warnings:

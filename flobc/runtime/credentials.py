@@ -50,7 +50,11 @@ class ProxyAccess(BaseModel):
     )
 
     def build_proxy(self) -> HttpProxy | None:
-        """Return the proxy, or None. **Raises** UsageError if its address is wrong."""
+        """Return the proxy, or None.
+
+        Raises:
+            UsageError: If its address is wrong.
+        """
         return None if self.http_proxy is None else HttpProxy.from_url(self.http_proxy.get_secret_value())
 
 
@@ -77,11 +81,19 @@ class KafkaAccess(ProxyAccess):
     kafka_key: File = Field(default=None, description="PEM file of that certificate's key")
 
     def read_kafka_password(self) -> str | None:
-        """Return the password for Kafka, or None. **Raises** UsageError."""
+        """Return the password for Kafka, or None.
+
+        Raises:
+            UsageError: If its file is unreadable or empty, or the variable is set too.
+        """
         return _read_secret("KAFKA_PASSWORD", self.kafka_password, self.kafka_password_file)
 
     def build_kafka(self, client_id: str) -> KafkaSettings:
-        """Return the connection settings for Kafka. **Raises** UsageError if the password cannot be read."""
+        """Return the connection settings for Kafka. ``client_id`` names this client in the broker's logs.
+
+        Raises:
+            UsageError: If the password cannot be read.
+        """
         mechanism = self.kafka_sasl_mechanism or DEFAULT_MECHANISM
         return KafkaSettings(
             self.kafka,
@@ -102,9 +114,11 @@ class KafkaAccess(ProxyAccess):
     def _build_token_endpoint(self) -> TokenEndpoint | None:
         if self.kafka_token_url is None:
             return None
-        login = (self.kafka_user or "", self.read_kafka_password() or "")
+
+        client_id = self.kafka_user or ""
+        secret = self.read_kafka_password() or ""
         ca = self.kafka_token_ca or self.kafka_ca
-        return TokenEndpoint(self.kafka_token_url, *login, self.kafka_token_scope, ca, self.build_proxy())
+        return TokenEndpoint(self.kafka_token_url, client_id, secret, self.kafka_token_scope, ca, self.build_proxy())
 
 
 class RedisAccess(BaseModel):
@@ -123,11 +137,19 @@ class RedisAccess(BaseModel):
     redis_key: File = Field(default=None, description="PEM file of that certificate's key")
 
     def read_redis_password(self) -> str | None:
-        """Return the password for Redis, or None. **Raises** UsageError."""
+        """Return the password for Redis, or None.
+
+        Raises:
+            UsageError: If its file is unreadable or empty, or the variable is set too.
+        """
         return _read_secret("REDIS_PASSWORD", self.redis_password, self.redis_password_file)
 
     def build_redis(self, prefix: str) -> RedisSettings:
-        """Return the connection settings for Redis. **Raises** UsageError if the address or a file is wrong."""
+        """Return the connection settings for Redis, with ``prefix`` before every key.
+
+        Raises:
+            UsageError: If the address or a file is wrong.
+        """
         configured = replace(
             RedisSettings.from_url(self.redis, prefix),
             tls_ca=self.redis_ca,
@@ -135,6 +157,7 @@ class RedisAccess(BaseModel):
             tls_key=self.redis_key,
             sentinel_password=_read_secret("REDIS_SENTINEL_PASSWORD", None, self.redis_sentinel_password_file),
         )
+
         password = self.read_redis_password()
         return configured if password is None else replace(configured, user=self.redis_user, password=password)
 
@@ -160,7 +183,11 @@ ACCESS_FIELDS = frozenset(
 
 
 def validate_access(settings: BaseModel) -> None:
-    """Check that the settings for authentication are consistent. **Raises** UsageError that names the variables."""
+    """Check that the settings for authentication are consistent.
+
+    Raises:
+        UsageError: If one is missing, unused or contradicts another. The message names the variables.
+    """
     if isinstance(settings, KafkaAccess):
         _validate_kafka(settings)
     if isinstance(settings, RedisAccess):
@@ -181,6 +208,7 @@ def _validate_kafka(settings: KafkaAccess) -> None:
     )
     if not security.endswith("ssl"):
         _refuse(settings, ("kafka_ca", "kafka_certificate", "kafka_key"), why)
+
     if not security.startswith("sasl"):
         _refuse(settings, ("kafka_sasl_mechanism", *_LOGIN, *_TOKEN), why)
     elif settings.kafka_sasl_mechanism == OAUTH:
@@ -190,6 +218,7 @@ def _validate_kafka(settings: KafkaAccess) -> None:
             settings, _TOKEN, f"is set, but only FLOBC_KAFKA_SASL_MECHANISM={OAUTH} uses it; set that, or remove it."
         )
         _require_login(settings, f"FLOBC_KAFKA_SECURITY={security}")
+
     _require_together(settings, "kafka_certificate", "kafka_key")
     if not _TOPIC_PREFIX.fullmatch(settings.kafka_topic_prefix):
         raise UsageError(
@@ -214,12 +243,14 @@ def _validate_oauth(settings: KafkaAccess) -> None:
 
 
 def _is_web_address(url: str) -> bool:
+    """Return whether this is an HTTP or HTTPS address in ASCII, with a host, a valid port and no login."""
+    if not re.fullmatch(r"https?://[!-~]+", url):
+        return False
+
     try:
         parts = urlsplit(url)
-        return bool(
-            re.fullmatch(r"https?://[!-~]+", url) and parts.hostname and parts.port != 0 and "@" not in parts.netloc
-        )
-    except ValueError:
+        return bool(parts.hostname) and parts.port != 0 and "@" not in parts.netloc
+    except ValueError:  # also from ``port``
         return False
 
 
@@ -230,8 +261,11 @@ def _require_login(settings: KafkaAccess, cause: str) -> None:
 
 
 def _parse_extensions(text: str | None) -> tuple[tuple[str, str], ...]:
-    """Return the names and values in ``NAME=VALUE,NAME=VALUE``. **Raises** UsageError."""
-    matches = [_EXTENSION.fullmatch(item.strip()) for item in text.split(",")] if text else []
+    """Return the names and values in ``NAME=VALUE,NAME=VALUE``, or raise UsageError."""
+    if not text:
+        return ()
+
+    matches = [_EXTENSION.fullmatch(item.strip()) for item in text.split(",")]
     if not all(matches):
         raise UsageError(
             "FLOBC_KAFKA_SASL_EXTENSIONS is not of the form NAME=VALUE,NAME=VALUE, with only letters in a name, and "
@@ -247,6 +281,7 @@ def _validate_redis(settings: RedisAccess, address: str) -> None:
     if not address.startswith(("rediss://", "rediss+sentinel://")):
         why = "is set, but FLOBC_REDIS does not use TLS; write the address as rediss://HOST:PORT."
         _refuse(settings, ("redis_ca", "redis_certificate", "redis_key"), why)
+
     password = settings.read_redis_password()
     if settings.redis_user is not None and password is None:
         raise UsageError("FLOBC_REDIS_USER is set without a password; also set FLOBC_REDIS_PASSWORD_FILE.")
@@ -255,10 +290,12 @@ def _validate_redis(settings: RedisAccess, address: str) -> None:
             "FLOBC_REDIS contains a user or password, but FLOBC_REDIS_USER or FLOBC_REDIS_PASSWORD is set "
             "too; remove one of the two."
         )
+
     _require_together(settings, "redis_certificate", "redis_key")
 
 
 def _refuse(settings: BaseModel, names: Sequence[str], why: str) -> None:
+    """Raise UsageError for the first of these settings that is set. ``why`` follows its name in the message."""
     for name in names:
         if getattr(settings, name) is not None:
             raise UsageError(f"FLOBC_{name.upper()} {why}")
@@ -272,11 +309,12 @@ def _require_together(settings: BaseModel, *names: str) -> None:
 
 
 def _read_secret(name: str, secret: SecretStr | None, path: Path | None) -> str | None:
-    """Return a secret from its variable or its file, without the final line break. **Raises** UsageError."""
+    """Return a secret from its variable or its file, without the final line break."""
     if path is None:
         return None if secret is None else secret.get_secret_value()
     if secret is not None:
         raise UsageError(f"FLOBC_{name} and FLOBC_{name}_FILE are both set; use only one.")
+
     try:
         content = path.read_text().rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:

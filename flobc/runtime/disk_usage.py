@@ -78,30 +78,45 @@ def compute_days_left(samples: Sequence[Sample], free_bytes: int) -> float | Non
     This is the time in which the store last grew by ``free_bytes``. Growth that happened at once, such as a copied
     file, is not a rate and does not count.
     """
-    now_s, used = samples[-1] if samples else (0.0, 0)
-    for since_s, before in reversed(samples[:-1]):
-        growth = used - before
-        if growth >= free_bytes:
-            middle_s = (now_s + since_s) / 2
-            halfway = min(samples, key=lambda sample: abs(sample[0] - middle_s))[1]
-            if abs(2 * (halfway - before) - growth) <= growth / 2:
-                return (now_s - since_s) / DAY_S * free_bytes / growth
+    if not samples:
+        return None
+
+    now_s, used_now = samples[-1]
+    for since_s, used_before in reversed(samples[:-1]):
+        growth = used_now - used_before
+        if growth < free_bytes:
+            continue
+
+        # The growth is steady if between a quarter and three quarters of it had happened after half the time.
+        middle_s = (now_s + since_s) / 2
+        _, used_halfway = min(samples, key=lambda sample: abs(sample[0] - middle_s))
+        is_steady = abs(2 * (used_halfway - used_before) - growth) <= growth / 2
+        if is_steady:
+            return (now_s - since_s) / DAY_S * free_bytes / growth
     return None
 
 
 def add_sample(samples: Sequence[Sample], sample: Sample) -> tuple[Sample, ...]:
     """Return the samples with a new one at the end, and without those that are too old or too close to others."""
-    now_s = sample[0]
-    recent = [old for old in samples if now_s - HORIZON_DAYS * DAY_S <= old[0] < now_s]
+    now_s, _ = sample
+    oldest_s = now_s - HORIZON_DAYS * DAY_S
+    recent = [(at_s, used) for at_s, used in samples if oldest_s <= at_s < now_s]
+
+    # A sample stays if the gap between its neighbours would be too large for its age.
     kept = recent[:1]
-    for old, newer in itertools.pairwise([*recent[1:], sample]):
-        if newer[0] - kept[-1][0] > _SPACING * (now_s - old[0]):
-            kept.append(old)
+    for (at_s, used), (next_s, _) in itertools.pairwise([*recent[1:], sample]):
+        previous_s, _ = kept[-1]
+        if next_s - previous_s > _SPACING * (now_s - at_s):
+            kept.append((at_s, used))
     return (*kept, sample)
 
 
 def measure_disk(directory: Path) -> Usage:
-    """Return the usage of the disk that holds a directory. **Raises** OSError."""
+    """Return the usage of the disk that holds a directory.
+
+    Raises:
+        OSError: If the directory does not exist.
+    """
     statistics = os.statvfs(directory)
     used_bytes = (statistics.f_blocks - statistics.f_bfree) * statistics.f_frsize
     return Usage("disk", used_bytes, used_bytes + statistics.f_bavail * statistics.f_frsize)
@@ -129,12 +144,12 @@ class DiskUsageMonitor:
             record = self._records.get(usage.store, UsageRecord(usage)).take(usage)
             self._records[usage.store] = record
             self._show(record)
-            self._tell(usage)
+            self._log_change(usage)
 
     def watch(self, loop: EventLoop, *measures: Callable[[], Iterable[Usage]]) -> None:
         """Measure the disk of the data directory, and other stores, every ``MEASURE_MS`` on a worker."""
 
-        def look() -> None:
+        def measure_all() -> None:
             for measure in (lambda: [measure_disk(self._directory)], *measures):
                 try:
                     self.note(measure())
@@ -142,7 +157,7 @@ class DiskUsageMonitor:
                     logger.debug("Cannot measure a store: %s", error)
             self.save()
 
-        loop.repeat(look, MEASURE_MS)
+        loop.repeat(measure_all, MEASURE_MS)
 
     def save(self) -> None:
         """Write all records to the file."""
@@ -156,25 +171,26 @@ class DiskUsageMonitor:
         self._meter.set("flobc_store_limit_bytes", usage.limit_bytes, store=usage.store)
         self._meter.set("flobc_store_days_left", HORIZON_DAYS if days_left is None else days_left, store=usage.store)
 
-    def _tell(self, usage: Usage) -> None:
+    def _log_change(self, usage: Usage) -> None:
         """Log when a store becomes full, and when it has room again."""
-        if not usage.is_full:
-            if usage.store in self._full:
-                logger.info("The store %s has room again: %s used.", usage.store, show_usage(usage))
-            self._full.discard(usage.store)
-        elif usage.store not in self._full:
+        was_full = usage.store in self._full
+        if usage.is_full and not was_full:
             self._full.add(usage.store)
             logger.error(
                 "The store %s is full: %s used. What has to be written there waits until it has more room.",
                 usage.store,
                 show_usage(usage),
             )
+        elif was_full and not usage.is_full:
+            self._full.remove(usage.store)
+            logger.info("The store %s has room again: %s used.", usage.store, show_usage(usage))
 
 
 def lock_data_directory(directory: Path, loop: EventLoop) -> IO[str]:
     """Create a node's data directory, lock it until the returned file is closed, and watch its disk.
 
-    **Raises** UsageError if another process has locked it.
+    Raises:
+        UsageError: If another process has locked it.
     """
     directory.mkdir(parents=True, exist_ok=True)
     lock = lock_directory(directory)
@@ -197,7 +213,9 @@ def find_records(root: Path) -> dict[str, UsageRecord]:
     records: dict[str, UsageRecord] = {}
     for directory in sorted((root / "nodes").glob("*")):
         for store, record in load_records(directory).items():
-            if record.samples and (store not in records or records[store].samples[-1] < record.samples[-1]):
+            if not record.samples:
+                continue
+            if store not in records or records[store].samples[-1] < record.samples[-1]:
                 records[store] = record
     return records
 
@@ -216,10 +234,13 @@ def show_usage(usage: Usage) -> str:
 
 def show_record(record: UsageRecord) -> str:
     """Return a store's usage and its days left as text."""
-    usage = record.usage
     days_left = record.days_left
-    if days_left is None:
-        ahead = "does not fill up soon" if usage.limit_bytes else "no limit"
+    if not record.usage.limit_bytes:
+        forecast = "no limit"
+    elif days_left is None:
+        forecast = "does not fill up soon"
+    elif days_left == 0:
+        forecast = "is full"
     else:
-        ahead = f"full in {days_left:.1f} days at this rate" if days_left else "is full"
-    return f"{show_usage(usage)} used, {ahead}"
+        forecast = f"full in {days_left:.1f} days at this rate"
+    return f"{show_usage(record.usage)} used, {forecast}"

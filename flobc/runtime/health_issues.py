@@ -23,20 +23,20 @@ class HealthIssues:
         self._meter = meter
         self._path = path
         self._causes: dict[str, str] = {}
-        self._keep()
+        self._publish()
 
     def report(self, node: str, cause: str) -> None:
         """Report why a node does not take part, unless the same cause is already reported."""
         if self._causes.get(node) != cause:
             self._causes[node] = cause
             logger.error("%s does not take part: %s", node, cause)
-            self._keep()
+            self._publish()
 
     def clear(self, node: str) -> None:
         """Record that a node takes part again."""
         if self._causes.pop(node, None) is not None:
             logger.info("%s takes part again", node)
-            self._keep()
+            self._publish()
 
     def update(self, node: str, cause: str | None) -> None:
         """Report a cause, or with None that the node takes part."""
@@ -49,10 +49,11 @@ class HealthIssues:
         """Return whether a cause is reported for a node."""
         return node in self._causes
 
-    def _keep(self) -> None:
+    def _publish(self) -> None:
         self._meter.set("flobc_nodes_hindered", len(self._causes))
         if self._path is None:
             return
+
         with contextlib.suppress(OSError):  # other parts report a full disk
             if self._causes:
                 self._path.write_text("".join(f"{node}: {cause}\n" for node, cause in self._causes.items()))

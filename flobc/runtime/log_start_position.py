@@ -38,11 +38,14 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Start:
-    """A state of the chain, and the offset of the next record in the log.
+    """Where a node starts to read.
 
-    - ``given``: the checkpoint, if it came from another node. The node must not act before it has certified the next
-      block (``require_proof``).
-    - ``updates``: where a validator continues in the updates topic, by partition.
+    Attributes:
+        state: The chain's state before the record at ``offset``.
+        offset: The offset of the next record in the log.
+        given: The checkpoint, if it came from another node. The node must then not act before it has certified the
+            next block (``require_proof``).
+        updates: Where a validator continues in the updates topic, by partition.
     """
 
     state: ChainState
@@ -51,7 +54,11 @@ class Start:
     updates: Mapping[int, int] = field(default_factory=dict)
 
     def require_proof(self, state: ChainState) -> None:
-        """Check the state after the node has read the whole log. **Raises** DataError if the offset was wrong."""
+        """Check the state after the node has read the whole log.
+
+        Raises:
+            DataError: If the log has no block after another node's checkpoint, so that its offset was wrong.
+        """
         if self.given is not None and state.height <= self.given.height:
             raise DataError(
                 f"The log does not continue at offset {self.offset}, which another node gave for block "
@@ -67,7 +74,10 @@ def place_in_log(checkpoint: Checkpoint, log: Topic) -> Checkpoint | None:
     """Return a node's own checkpoint with its offset in the log as it is now. This moves the log's read position.
 
     After a checkpoint of an earlier log, the whole new log is read. If this log has lost the checkpoint's records,
-    return None. **Raises** TransientError.
+    return None.
+
+    Raises:
+        TransientError: If Kafka is unreachable, or sends no record.
     """
     if not is_same_topic(checkpoint.log_id, log.topic_id):
         return replace(checkpoint, offset=0, log_id=log.topic_id)
@@ -75,6 +85,8 @@ def place_in_log(checkpoint: Checkpoint, log: Topic) -> Checkpoint | None:
         return None
     if not checkpoint.last_record or checkpoint.offset <= log.starts().get(0, 0):
         return checkpoint
+
+    # A log that has lost its end may have grown again, so the record before the offset must still be the same.
     log.seek({0: checkpoint.offset - 1})
     while not (entries := log.read(READ_S)):
         if not log.is_receiving:
@@ -83,26 +95,29 @@ def place_in_log(checkpoint: Checkpoint, log: Topic) -> Checkpoint | None:
 
 
 def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *, asks_first: bool = False) -> Start:
-    """Return where to start. ``own`` is the node's own newest checkpoint, or None.
+    """Return where to start: at the node's own checkpoint, at the log's beginning, or at a validator's checkpoint.
 
-    With ``asks_first``, a node without a usable checkpoint prefers that of a validator to reading the whole log.
+    Args:
+        genesis: The chain, against which checkpoints are verified.
+        log: The chain's log, whose read position this may move.
+        own: The node's own newest checkpoint, or None.
+        ask: Returns a validator's newest checkpoint, or None.
+        asks_first: Whether a node without a usable checkpoint prefers that of a validator to reading the whole log.
 
-    **Raises** TransientError if the log has lost its beginning and no validator gives a valid checkpoint.
+    Raises:
+        TransientError: If the log has lost its beginning and no validator gives a valid checkpoint.
     """
     oldest = log.starts().get(0, 0)
-    placed = None if own is None else place_in_log(own, log)
-    if own is not None and placed is not own:
-        logger.warning("Kafka no longer has the log that led to block %d; reading the log that it has now.", own.height)
-    try:
-        if placed is not None and placed.offset >= oldest:
-            return Start(resume(genesis, placed), placed.offset)
-    except VerificationError as error:
-        logger.warning("This node's own checkpoint is damaged: %s", error)
+    start = None if own is None else _resume_own(genesis, log, oldest, own)
+    if start is not None:
+        return start
+
     if oldest == 0:
-        with suppress(TransientError, DataError):
-            if asks_first and (start := _ask_for_start(genesis, log, oldest, ask)) is not None:
-                return start
-        return Start(build_initial_state(genesis))
+        if asks_first:
+            with suppress(TransientError, DataError):
+                start = _ask_for_start(genesis, log, oldest, ask)
+        return start or Start(build_initial_state(genesis))
+
     start = _ask_for_start(genesis, log, oldest, ask)
     if start is None:
         raise TransientError(
@@ -113,16 +128,33 @@ def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *
     return start
 
 
+def _resume_own(genesis: Genesis, log: Topic, oldest: int, own: Checkpoint) -> Start | None:
+    """Return the start at the node's own checkpoint, or None if that is damaged or not within the log."""
+    placed = place_in_log(own, log)
+    if placed is not own:
+        logger.warning("Kafka no longer has the log that led to block %d; reading the log that it has now.", own.height)
+    if placed is None or placed.offset < oldest:
+        return None
+
+    try:
+        return Start(resume(genesis, placed), placed.offset)
+    except VerificationError as error:
+        logger.warning("This node's own checkpoint is damaged: %s", error)
+        return None
+
+
 def _ask_for_start(genesis: Genesis, log: Topic, oldest: int, ask: Ask) -> Start | None:
     """Return the start at a validator's checkpoint, or None if it gives none that is valid and within the log."""
     answer = ask()
     if answer is None or answer.log_id != log.topic_id or not oldest <= answer.offset <= log.ends().get(0, 0):
         return None
+
     try:
-        start = Start(resume(genesis, answer), answer.offset, answer)
+        start = Start(resume(genesis, answer), answer.offset, given=answer)
     except VerificationError as error:
         logger.warning("ignored an invalid checkpoint: %s", error)
         return None
+
     logger.info("starting from another node's checkpoint of block %d", answer.height)
     return start
 
@@ -160,6 +192,7 @@ class Snapshots:
         except (DataError, RemoteProtocolError, OSError) as error:
             logger.warning("Cannot use the snapshot %s (%s); starting without it.", self._path, error)
             return None
+
         if snapshot is not None and snapshot.checkpoint.block.header.chain == chain:
             self._newest = snapshot
         return self._newest
@@ -169,6 +202,7 @@ class Snapshots:
         now_ms = self._scheduler.now_ms
         if now_ms < self._next_ms:
             return
+
         self._next_ms = now_ms + INTERVAL_MS
         self._newest = snapshot
         self._scheduler.submit("snapshot", lambda: self._write(snapshot), 0, lambda _: None)
@@ -181,14 +215,24 @@ class Snapshots:
 
 
 def find_validator_start(genesis: Genesis, topics: Topics, snapshot: Snapshot | None, ask: Ask, key: bytes) -> Start:
-    """Return where the validator with this key starts in both topics. ``snapshot`` is its own.
+    """Return where a validator starts in both topics.
 
-    **Raises** like ``find_start``.
+    Args:
+        genesis: The chain, against which checkpoints are verified.
+        topics: The log and the updates topic.
+        snapshot: The validator's own snapshot, or None.
+        ask: Returns another validator's newest checkpoint, or None.
+        key: The validator's public key.
+
+    Raises:
+        TransientError: If the log has lost its beginning and no validator gives a valid checkpoint.
     """
     own = None if snapshot is None else snapshot.checkpoint
     # A validator that is added to an old chain would take long to read its whole log.
-    start = find_start(genesis, topics.log, own, ask, asks_first=own is None and key not in genesis.validators)
+    is_newcomer = own is None and key not in genesis.validators
+    start = find_start(genesis, topics.log, own, ask, asks_first=is_newcomer)
     if snapshot is None or start.offset != snapshot.checkpoint.offset:
         return start
+
     is_same = is_same_topic(snapshot.updates_id, topics.updates.topic_id)
     return replace(start, updates=snapshot.updates if is_same else {})

@@ -36,7 +36,15 @@ def compute_quiet_span(params: SyncParams) -> int:
 
 
 class Participation:
-    """Watches whether one trainer's updates reach the chain, and reports the cause if they do not. Runs on the loop."""
+    """Watches whether one trainer's updates reach the chain, and reports the cause if they do not. Runs on the loop.
+
+    Args:
+        name: The trainer's name in messages, until the chain gives it another one.
+        key: Its public key.
+        health_issues: Receives the cause.
+        scheduler: Runs the search for a NaN or an infinite value.
+        find_nonfinite_value: Returns where the trainer's data has such a value, or None.
+    """
 
     def __init__(
         self,
@@ -46,114 +54,122 @@ class Participation:
         scheduler: Scheduler,
         find_nonfinite_value: Callable[[], str | None] = lambda: None,
     ) -> None:
-        self._in_time = -1
         self._name = name
         self._key = key
         self._health_issues = health_issues
         self._scheduler = scheduler
-        self._find_gap = find_nonfinite_value
-        self._begun: int | None = None
+        self._find_nonfinite_value = find_nonfinite_value
+
+        # All of these are heights of blocks.
         self._height = 0
+        self._first_height: int | None = None
         self._fetching_since: int | None = None
         self._sending_since: int | None = None
-        self._published = -1
-        self._cancelled = -1
-        self._useless = False
-        self._refused = False
+        self._published_base = -1
+        self._punctual_base = -1  # of the last update that was published before its round ended
+        self._cancelled_height = -1  # of the last block whose step the backstop cancelled
+
+        self._has_diverged = False
+        self._has_warned_of_refusal = False
         self._is_spent = False
 
-    def on_fetch(self, came: bool) -> None:
-        """Record that a model for training was requested (``came`` is False) or has arrived (True)."""
-        if came:
+    def on_fetch(self, has_arrived: bool) -> None:
+        """Record that a model for training was requested (False) or has arrived (True)."""
+        if has_arrived:
             self._fetching_since = None
         elif self._fetching_since is None:
             self._fetching_since = self._height
 
     def on_trained(self) -> None:
         """Record that an update is ready to be sent."""
-        self._useless = False
+        self._has_diverged = False
         if self._sending_since is None:
             self._sending_since = self._height
 
     def on_published(self, base_height: int) -> None:
         """Record that Kafka acknowledged an update."""
         self._sending_since = None
-        self._published = max(self._published, base_height)
+        self._published_base = max(self._published_base, base_height)
         if base_height >= self._height:  # no block has followed its base yet
-            self._in_time = base_height
+            self._punctual_base = base_height
 
     def on_useless_training(self) -> None:
         """Record that the result of a training cannot be published. The first time, a worker looks for the cause."""
-        if self._useless:
+        if self._has_diverged:
             return
-        self._useless = True
 
-        def explain() -> str:
-            try:
-                gap = self._find_gap()
-            except FlobcError as error:
-                return (
-                    f"its training gives no finite numbers, and its data cannot be searched for the cause ({error}); "
-                    "check the data, or lower the learning rate."
-                )
-            if gap is not None:
-                return (
-                    f"its training gives no finite numbers, because {gap}; fill in that value, or remove the example."
-                )
+        self._has_diverged = True
+        self._scheduler.submit("examine", self._explain_divergence, 0, self._report)
+
+    def _explain_divergence(self) -> str:
+        try:
+            place = self._find_nonfinite_value()
+        except FlobcError as error:
             return (
-                "its training gives numbers that are infinite or too large to publish, although all values in its data "
-                "are finite; look for extreme values in the data, or lower the learning rate."
+                f"its training gives no finite numbers, and its data cannot be searched for the cause ({error}); "
+                "check the data, or lower the learning rate."
             )
 
-        self._scheduler.submit("examine", explain, 0, lambda cause: self._health_issues.report(self._name, cause))
+        if place is not None:
+            return f"its training gives no finite numbers, because {place}; fill in that value, or remove the example."
+        return (
+            "its training gives numbers that are infinite or too large to publish, although all values in its data "
+            "are finite; look for extreme values in the data, or lower the learning rate."
+        )
 
     def on_spent_budget(self) -> None:
         """Record that the trainer stopped, because another update would exceed its privacy budget (PRIV-17)."""
         if not self._is_spent:
             self._is_spent = True
-            self._health_issues.report(
-                self._name,
+            self._report(
                 "its privacy budget is spent, so it publishes no more updates; raise FLOBC_DP_EPSILON only if less "
-                "privacy is acceptable.",
+                "privacy is acceptable."
             )
 
     def on_join(self, state: ChainState, join: Join) -> bool:
         """Return whether the chain may grant a request to join. If not, report the cause."""
-        health_issue = find_join_refusal(state, join)
-        if health_issue is not None:
-            self._health_issues.report(self._name, f"the chain does not admit it: {health_issue}")
-        return health_issue is None
+        refusal = find_join_refusal(state, join)
+        if refusal is not None:
+            self._report(f"the chain does not admit it: {refusal}")
+        return refusal is None
 
     def on_block(self, state: ChainState) -> None:
-        """Check whether an update of this trainer was accepted recently."""
-        entry = state.core.trainers.get(self._key)
+        """Check whether an update of this trainer was accepted recently. If not, report why."""
         self._height = state.height
         self._take_name(state.core.names.get(self._key, self._name))
         if state.head.header.backstop is Backstop.NO_STEP:
-            self._cancelled = state.height
-        if self._begun is None:
-            self._begun = state.height
+            self._cancelled_height = state.height
+        if self._first_height is None:
+            self._first_height = state.height
+
         if self._key in state.core.removed:
-            cause = "the validators have removed it from the chain; stop it, or ask them to admit it again."
-            self._health_issues.report(self._name, cause)
+            self._report("the validators have removed it from the chain; stop it, or ask them to admit it again.")
+        entry = state.core.trainers.get(self._key)
         if entry is None or self._is_spent:
             return
+
         span = compute_quiet_span(state.params.sync)
-        if entry.last_accepted_height is not None and entry.last_accepted_height > state.height - span:
-            self._refused = False
-            if not self._useless:
+        span_start = state.height - span
+        if entry.last_accepted_height is not None and entry.last_accepted_height > span_start:
+            self._has_warned_of_refusal = False
+            if not self._has_diverged:
                 self._health_issues.clear(self._name)
-        elif self._useless or state.height - max(self._begun, entry.admitted_height) < span:
             return
-        elif (
-            self._published < state.height - span and state.params.sync.selection not in SELECTIONS and not entry.missed
-        ):
-            self._health_issues.report(self._name, f"the chain's --selection has not drawn it for {span} rounds.")
-        elif self._published < state.height - span:
-            self._health_issues.report(self._name, self._explain_silence(span))
+
+        is_new = max(self._first_height, entry.admitted_height) > span_start
+        if self._has_diverged or is_new:
+            return
+
+        if self._published_base >= span_start:
+            is_decided = (entry.last_decided_height or 0) > span_start
+            self._explain_refusal(span, is_decided=is_decided, is_cancelled=self._cancelled_height > span_start)
+        elif state.params.sync.selection not in SELECTIONS and not entry.missed:
+            self._report(f"the chain's --selection has not drawn it for {span} rounds.")
         else:
-            is_decided = (entry.last_decided_height or 0) > state.height - span
-            self._explain_refusal(span, is_decided=is_decided, is_cancelled=self._cancelled > state.height - span)
+            self._report(self._explain_silence(span))
+
+    def _report(self, cause: str) -> None:
+        self._health_issues.report(self._name, cause)
 
     def _take_name(self, name: str) -> None:
         """Use the name that the chain has given, and say so if the trainer asked for another one (CHAIN-51)."""
@@ -170,27 +186,28 @@ class Participation:
         self._name = name
 
     def _explain_refusal(self, span: int, *, is_decided: bool, is_cancelled: bool) -> None:
-        """Tell a trainer that is rejected from one whose acknowledged updates reach no block at all."""
+        """Report why published updates are not accepted: they reach no block at all, or they are rejected."""
         if not is_decided:
             cause = "they arrive after their rounds have closed; give it a faster machine or link."
-            if self._in_time >= self._height - span:
+            if self._punctual_base >= self._height - span:
                 cause = (
                     "Kafka may withhold them from the validators, because they were sent before their rounds ended; "
                     "check that all nodes use the same Kafka, and ask its operator."
                 )
-            self._health_issues.report(
-                self._name,
-                f"Kafka acknowledges its updates, but none of the last {span} blocks accepted or rejected one: {cause}",
+            self._report(
+                f"Kafka acknowledges its updates, but none of the last {span} blocks accepted or rejected one: {cause}"
             )
             return
+
         self._health_issues.clear(self._name)
         if is_cancelled:  # the backstop holds back all trainers' updates, as it does on a converged chain
             return
-        if not self._refused:  # the trainer takes part, but its data may differ from the validators'
+
+        if not self._has_warned_of_refusal:  # the trainer takes part, but its data may differ from the validators'
+            self._has_warned_of_refusal = True
             logger.warning(
                 "no update of %s was accepted in %d rounds; see its scores: flobc chain blocks", self._name, span
             )
-        self._refused = True
 
     def _explain_silence(self, span: int) -> str:
         """Return why the trainer published nothing in ``span`` rounds.
@@ -200,6 +217,7 @@ class Participation:
         """
         rounds = span // 2
         latest = self._height - rounds
+
         if self._fetching_since is not None and self._fetching_since <= latest:
             return (
                 f"for at least {rounds} rounds, no ledger has sent it the model that it needs; check the ledgers with "
@@ -225,9 +243,14 @@ REVIEW_MS = 15_000
 class ShareReview:
     """Tells the trainers of this process if their updates are left out again and again, and why.
 
-    Only whole blocks show this, and trainers fetch none. So a review asks a ledger with ``list_notices``. It runs on
-    its own thread, because a slow ledger must not delay the training. ``names`` are those of this process's trainers.
-    The methods run on the loop.
+    Only whole blocks show this, and trainers fetch none. So a review asks a ledger. It runs on its own thread, because
+    a slow ledger must not delay the training. The methods run on the loop.
+
+    Args:
+        names: The names of this process's trainers, by public key.
+        list_notices: Asks a ledger for its notices about the trainers with these keys.
+        scheduler: The loop to which the answers are posted.
+        meter: Receives the number of notices of each kind.
     """
 
     def __init__(
@@ -241,37 +264,48 @@ class ShareReview:
         self._list_notices = list_notices
         self._scheduler = scheduler
         self._meter = meter
-        self._told: set[tuple[bytes, str, str]] = set()
+
+        self._reported: set[tuple[bytes, str, str]] = set()  # trainer, kind and cause of each notice
         self._height = 0
-        self._reviewed = 0
+        self._reviewed_height = 0
         self._is_due = True
 
     def on_block(self, height: int, names: Mapping[bytes, str] | None = None) -> None:
         """Start a review if the last one is old enough, both in blocks and in time. ``names`` are the state's."""
         self._height = height
-        self._names |= {key: name for key, name in (names or {}).items() if key in self._names}
-        if self._is_due and height >= self._reviewed + WINDOW // 2:
-            self._is_due = False
-            self._reviewed = height
-            threading.Thread(target=self._read, name="flobc-review", daemon=True).start()
+        if names is not None:
+            self._names |= {key: name for key, name in names.items() if key in self._names}
 
-    def _read(self) -> None:
+        if self._is_due and height >= self._reviewed_height + WINDOW // 2:
+            self._is_due = False
+            self._reviewed_height = height
+            threading.Thread(target=self._ask_ledger, name="flobc-review", daemon=True).start()
+
+    def _ask_ledger(self) -> None:
         try:
-            self._scheduler.post(partial(self._tell, self._list_notices(list(self._names))))
+            notices = self._list_notices(list(self._names))
         except FlobcError as error:
             logger.info("cannot ask a ledger for this trainer's notices, retrying later: %s", error)
+        else:
+            self._scheduler.post(partial(self._report, notices))
         self._scheduler.post(lambda: self._scheduler.call_later(REVIEW_MS, self._allow_next))
 
-    def _tell(self, notices: list[TrainerNotice]) -> None:
+    def _report(self, notices: list[TrainerNotice]) -> None:
+        """Log each new notice, and each trainer that has none any more."""
         own = {(item.trainer, item.kind, item.cause): item for item in notices if item.trainer in self._names}
         count_notices(self._meter, list(own.values()))
+
         for subject, notice in own.items():
-            if subject not in self._told:
+            if subject not in self._reported:
+                # A ledger is not trusted, so its text must not flood or forge the log.
                 text = "".join(filter(str.isprintable, notice.message[:MAX_NOTICE_LENGTH]))
                 logger.warning("A ledger reports about %s: %s", self._names[notice.trainer], text)
-        for key in sorted({key for key, _, _ in self._told} - {key for key, _, _ in own}):
-            logger.info("%s has its usual share again", self._names[key])
-        self._told = set(own)
+
+        had_notices = {trainer for trainer, _, _ in self._reported}
+        has_notices = {notice.trainer for notice in own.values()}
+        for trainer in sorted(had_notices - has_notices):
+            logger.info("%s has its usual share again", self._names[trainer])
+        self._reported = set(own)
 
     def _allow_next(self) -> None:
         self._is_due = True

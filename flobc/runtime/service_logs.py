@@ -38,6 +38,7 @@ class JsonFormatter(logging.Formatter):
             "logger": record.name,
             "message": record.getMessage(),
         }
+
         line |= {name: getattr(record, name) for name in EXTRA_FIELDS if hasattr(record, name)}
         trace = getattr(record, "trace", "") or get_current_trace()
         if trace:
@@ -66,12 +67,15 @@ class BoundedHandler(logging.StreamHandler[TextIO]):
 def cut_log(file: int) -> None:
     """Keep only the newest half of a log file above ``MAX_LOG_BYTES``. Do nothing if ``file`` is not open to append."""
     is_appended = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_APPEND
-    if not is_appended or not stat.S_ISREG(os.fstat(file).st_mode) or os.fstat(file).st_size < MAX_LOG_BYTES:
+    status = os.fstat(file)
+    if not is_appended or not stat.S_ISREG(status.st_mode) or status.st_size < MAX_LOG_BYTES:
         return
+
     with open(f"/dev/fd/{file}", "rb") as old:
         old.seek(-MAX_LOG_BYTES // 2, os.SEEK_END)
         old.readline()  # the rest of a line
         kept = old.read()
+
     os.ftruncate(file, 0)
     os.write(file, kept)
 
@@ -108,11 +112,13 @@ class _LoggedBytes(io.RawIOBase):
         # A task may add a handler that writes the log to this very stream. Each record would then cause another.
         if getattr(_logging_output, "is_active", False):
             return len(data)
+
         with self._lock:
             *lines, rest = (self._unfinished + text).split("\n")
             self._unfinished = _get_last_form(rest)[-MAX_LINE_CHARACTERS:]
             if rest.endswith("\r"):
                 self._unfinished += "\r"
+
         _logging_output.is_active = True
         try:
             for line in map(_get_last_form, lines):
@@ -133,7 +139,7 @@ def _get_last_form(line: str) -> str:
 
 @contextmanager
 def logging_output() -> Iterator[None]:
-    """Context manager: what Python code prints goes to the log. Call ``set_up_logging`` first."""
+    """What Python code prints goes to the log. Call ``set_up_logging`` first."""
     output = LoggedOutput(sys.stdout)
     errors = LoggedOutput(sys.stderr, logging.WARNING)
     with redirect_stdout(output), redirect_stderr(errors):
@@ -149,14 +155,19 @@ def set_up_logging(level: str) -> None:
 
     Kafka's client logs only failures of its own tasks. Otherwise it would log many times a second that a broker is
     missing, which the services report anyway.
+
+    Raises:
+        UsageError: If ``level`` is not the name of a log level.
     """
     logging.raiseExceptions = False  # the report of a failed write would go to stderr, and so into the log again
     logging.captureWarnings(True)
     handler = BoundedHandler()
     handler.setFormatter(JsonFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
+
     logging.getLogger("kafka").setLevel(logging.CRITICAL)
     logging.getLogger(TASK_LOGGER).setLevel(logging.ERROR)
+
     if level not in logging.getLevelNamesMapping():
         raise UsageError(f"FLOBC_LOG_LEVEL {level!r} is not a log level; choose DEBUG, INFO, WARNING or ERROR.")
     for package in PACKAGES:

@@ -30,16 +30,20 @@ _LINE = re.compile(r"(?:export\s+)?([A-Za-z_][A-Za-z0-9_]*)\s*=")
 def validate_settings_file(path: Path, known: Collection[str]) -> None:
     """Check that every line sets a ``known`` variable, to find typing errors.
 
-    **Raises** UsageError that names the line but does not quote it, because it may contain a password.
+    Raises:
+        UsageError: If the file is unreadable, or a line is wrong. The message names the line but does not quote it,
+            because it may contain a password.
     """
     try:
         lines = path.read_text().splitlines()
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not text"
         raise UsageError(f"The settings file {path} cannot be read ({reason}); correct its path.") from error
+
     for number, line in enumerate(lines, 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
+
         match = _LINE.match(line.strip())
         if match is None:
             raise UsageError(f"Line {number} of {path} does not have the form NAME=VALUE; correct it.")
@@ -105,7 +109,16 @@ class LearnerSettings(ServiceSettings):
     )
 
     def name_node(self, role: str, number: int, per_process: int = 1) -> str:
-        """Return the name for which this process's node with this number asks. **Raises** UsageError."""
+        """Return the name for which one of this process's nodes asks.
+
+        Args:
+            role: ``trainer`` or ``validator``, with which the name begins if FLOBC_NAME is empty.
+            number: The node's number.
+            per_process: How many nodes this process runs.
+
+        Raises:
+            UsageError: If FLOBC_NAME gives no valid name.
+        """
         if not self.name:
             return name_by_number(role, number)
         try:
@@ -114,7 +127,11 @@ class LearnerSettings(ServiceSettings):
             raise UsageError(f"FLOBC_NAME: {error}") from error
 
     def get_shard_assignment(self) -> ShardAssignment:
-        """Return this node's shard of the data. **Raises** UsageError if there is no such shard."""
+        """Return this node's shard of the data.
+
+        Raises:
+            UsageError: If there is no such shard.
+        """
         if self.index >= self.shards and not self.reuse_shards:
             raise UsageError(
                 f"FLOBC_INDEX is {self.index}, but the last shard is {self.shards - 1}; choose a lower index."
@@ -147,11 +164,13 @@ class TrainerSettings(LearnerSettings):
 
         With ``reuse_shards``, numbers beyond the last shard start again at shard 0.
 
-        **Raises** UsageError if there are no such shards.
+        Raises:
+            UsageError: If there are no such shards.
         """
         first = self.index * self.trainers_per_process
         if self.reuse_shards:
             return range(first, first + self.trainers_per_process)
+
         if first >= self.shards:
             raise UsageError(
                 f"FLOBC_INDEX {self.index} with {self.trainers_per_process} trainers per process starts at shard "
@@ -160,12 +179,20 @@ class TrainerSettings(LearnerSettings):
         return range(first, min(first + self.trainers_per_process, self.shards))
 
     def get_shard_assignment(self) -> ShardAssignment:
-        """Return the first trainer's shard of the data. **Raises** UsageError if there is no such shard."""
+        """Return the first trainer's shard of the data.
+
+        Raises:
+            UsageError: If there is no such shard.
+        """
         first = self.list_indices()[0] % self.shards
         return ShardAssignment(first, self.shards, self.partition, self.seed, self.data_sets)
 
     def get_key_path(self, index: int) -> Path:
-        """Return one trainer's key file. **Raises** UsageError if several trainers would share one key."""
+        """Return the key file of the trainer with this number.
+
+        Raises:
+            UsageError: If several trainers would share one key.
+        """
         text = str(self.key)
         if self.trainers_per_process > 1 and INDEX not in text:
             raise UsageError(
@@ -190,7 +217,11 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
     )
 
     def get_shard_assignment(self) -> ShardAssignment:
-        """Return this validator's shard of the data. **Raises** UsageError if there is no such shard."""
+        """Return this validator's shard of the data.
+
+        Raises:
+            UsageError: If there is no such shard.
+        """
         return dataclasses.replace(super().get_shard_assignment(), validator_partition=self.validator_partition)
 
 
@@ -222,10 +253,16 @@ class ExplorerSettings(ProgramSettings):
     web_key: File = Field(default=None, description="PEM file of that certificate's key")
 
     def get_web_files(self) -> tuple[Path, Path] | None:
-        """Return certificate and key for HTTPS, or None for HTTP. **Raises** UsageError if one is missing."""
-        if (self.web_certificate is None) != (self.web_key is None):
+        """Return certificate and key for HTTPS, or None for HTTP.
+
+        Raises:
+            UsageError: If only one of the two is set.
+        """
+        if self.web_certificate is None and self.web_key is None:
+            return None
+        if self.web_certificate is None or self.web_key is None:
             raise UsageError("FLOBC_WEB_CERTIFICATE and FLOBC_WEB_KEY require each other; set both, or neither.")
-        return None if self.web_certificate is None or self.web_key is None else (self.web_certificate, self.web_key)
+        return self.web_certificate, self.web_key
 
 
 class KafkaCommand(KafkaAccess, BaseSettings):
@@ -250,7 +287,7 @@ class GrpcCommand(GrpcAccess, BaseSettings):
     def build_tls(self) -> TlsSettings | None:
         """Return the files, or None if mutual TLS is not configured."""
         tls = super().build_tls()
-        return tls and dataclasses.replace(tls, server_name=self.grpc_server_name)
+        return None if tls is None else dataclasses.replace(tls, server_name=self.grpc_server_name)
 
 
 def split_addresses(text: str) -> tuple[str, ...]:
@@ -266,7 +303,8 @@ def find_validator_addresses(text: str) -> Addresses:
 
     The file is read again for each request. So validators can join and leave without a restart of the other services.
 
-    **Raises** UsageError if the file cannot be read now.
+    Raises:
+        UsageError: If the file is unreadable or empty now.
     """
     if not text.startswith(FILE_PREFIX):
         return split_addresses(text)
@@ -284,18 +322,29 @@ def find_validator_addresses(text: str) -> Addresses:
 
 
 def load_settings(kind: type[S], file: Path | None = None) -> S:
-    """Read a service's settings from the environment and from ``file``. The environment has priority.
+    """Read a service's settings from the environment and from a file. The environment has priority.
 
-    **Raises** UsageError that names the first wrong variable, or the variables that contradict each other.
+    Args:
+        kind: The class of the settings.
+        file: A file with lines NAME=VALUE. It may have the variables of any service, so that services can share it.
+
+    Raises:
+        UsageError: If a variable is wrong, or variables contradict each other. The message names them.
     """
-    known = (TrainerSettings, ValidatorSettings, LedgerSettings, ExplorerSettings, kind)
     if file is not None:
-        validate_settings_file(file, {f"FLOBC_{name.upper()}" for each in known for name in each.model_fields})
+        kinds = (TrainerSettings, ValidatorSettings, LedgerSettings, ExplorerSettings, kind)
+        variables = {f"FLOBC_{name.upper()}" for each in kinds for name in each.model_fields}
+        validate_settings_file(file, variables)
+
     return read_settings(kind, _env_file=file)
 
 
 def read_settings(kind: type[S], **given: Any) -> S:
-    """Return validated settings from the environment and ``given``. **Raises** UsageError, like ``load_settings``."""
+    """Return validated settings from the environment and ``given``, which has priority.
+
+    Raises:
+        UsageError: If a variable is wrong, or variables contradict each other. The message names them.
+    """
     try:
         settings = kind(**given)
     except ValidationError as error:
@@ -306,20 +355,33 @@ def read_settings(kind: type[S], **given: Any) -> S:
         raise UsageError(
             f"FLOBC_{name.upper()}{description}: {first['msg'].lower()}; set it and start again."
         ) from error
+
     validate_access(settings)
     return settings
 
 
 def find_kafka(address: str, client_id: str) -> KafkaSettings:
-    """Return a command's connection settings for Kafka at ``address``, from the environment. **Raises** UsageError."""
+    """Return a command's connection settings for Kafka at ``address``, from the environment.
+
+    Raises:
+        UsageError: If the variables for authentication are wrong.
+    """
     return read_settings(KafkaCommand, kafka=address).build_kafka(client_id)
 
 
 def find_redis(address: str, prefix: str) -> RedisSettings:
-    """Return a command's connection settings for Redis at ``address``, from the environment. **Raises** UsageError."""
+    """Return a command's connection settings for Redis at ``address``, from the environment.
+
+    Raises:
+        UsageError: If the address or the variables for authentication are wrong.
+    """
     return read_settings(RedisCommand, redis=address).build_redis(prefix)
 
 
 def find_tls() -> TlsSettings | None:
-    """Return the files that a command uses for mutual TLS with ledgers and validators. **Raises** UsageError."""
+    """Return the files that a command uses for mutual TLS with ledgers and validators, or None if none is set.
+
+    Raises:
+        UsageError: If only some of the files are set.
+    """
     return read_settings(GrpcCommand).build_tls()

@@ -28,7 +28,13 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class ServiceChain:
-    """A service's chain. If it is a study's, ``proof`` is the content of ``study.json``, which proves ``study``."""
+    """The chain in which a service takes part.
+
+    Attributes:
+        genesis: Its first members and its rules.
+        study: What the sites have consented to, or None if the chain is not a study's.
+        proof: The content of ``study.json``, which proves ``study``.
+    """
 
     genesis: Genesis
     study: StartedStudy | None = None
@@ -53,15 +59,21 @@ class ServiceChain:
         return min(rounds or consented, consented)
 
     def load_key(self, role: str, path: Path) -> Identity:
-        """Return a trainer's or validator's key. **Raises** UsageError if no consent to the study names it."""
+        """Return the key in ``path`` of a node with this role, ``trainer`` or ``validator``.
+
+        Raises:
+            UsageError: If the file is no key, or no consent to the study names the key.
+        """
         identity = load_key_file(path)
-        key = identity.public_key
         if self.study is None:
             return identity
+
+        key = identity.public_key
         name = self.study.proposed.proposal.name
         members = self.genesis.trainers if role == "trainer" else self.genesis.validators
         if key not in members:
             raise UsageError(f"No consent to the study {name} names the {role} {short_id(key)}; correct FLOBC_KEY.")
+
         logger.info("this is %s %s of the study %s", role, self.genesis.names[key], name)
         return identity
 
@@ -69,6 +81,7 @@ class ServiceChain:
         """Return whether a node may train or score in this state. If not, call ``fail`` with the reason."""
         if self.study is None:
             return True
+
         try:
             _validate_state(self.study, state)
         except DataError as error:
@@ -83,17 +96,24 @@ def _validate_state(study: StartedStudy, state: ChainState) -> None:
     if state.unseen_trainers:
         raise DataError("it cannot see who else trains")
     validate_trainers(study, state.core.trainers)
+
     # Trainers encrypt their updates for a plan's new validators before the plan is in force.
-    if (scheduled := state.core.scheduled) is not None:
+    scheduled = state.core.scheduled
+    if scheduled is not None:
         validate_configuration(study, scheduled.plan.configuration)
         validate_trainers(study, scheduled.plan.admitted)
 
 
 def load_chain(settings: ProgramSettings) -> ServiceChain:
-    """Return the chain of FLOBC_GENESIS and FLOBC_STUDY. **Raises** DataError unless the proof leads to the genesis."""
+    """Return the chain of FLOBC_GENESIS and FLOBC_STUDY.
+
+    Raises:
+        DataError: If a file cannot be read, or the study's proof does not lead to the genesis.
+    """
     genesis = load_genesis_file(settings.genesis)
     if settings.study is None:
         return ServiceChain(genesis)
+
     try:
         proof = settings.study.read_bytes()
     except OSError as error:

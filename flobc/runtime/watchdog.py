@@ -55,6 +55,7 @@ class Watchdog:
         is_stalled = progress is not None and progress == watched.last
         watched.stalled_checks = watched.stalled_checks + 1 if is_stalled else 0
         watched.last = progress
+
         if watched.stalled_checks == STALLED_CHECKS:
             self._on_hang(
                 FlobcError(

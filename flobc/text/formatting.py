@@ -13,8 +13,13 @@ _BYTE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 def build_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
     """Return the lines of a Markdown table."""
-    lines = (titles, ["---"] * len(titles), *rows)
-    return [f"| {' | '.join(show_text(cell).replace('|', chr(92) + '|') for cell in cells)} |" for cells in lines]
+    rule = ["---"] * len(titles)
+    return [_build_row(cells) for cells in (titles, rule, *rows)]
+
+
+def _build_row(cells: Sequence[str]) -> str:
+    escaped = [show_text(cell).replace("|", r"\|") for cell in cells]
+    return f"| {' | '.join(escaped)} |"
 
 
 def build_csv(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:
@@ -35,8 +40,8 @@ def show_size(size: float) -> str:
     """Return a number of bytes in a readable unit."""
     exponent = 0
     while size >= 1024 and exponent < len(_BYTE_UNITS) - 1:
-        size = size / 1024
-        exponent = exponent + 1
+        size /= 1024
+        exponent += 1
     return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"
 
 

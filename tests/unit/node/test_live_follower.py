@@ -118,11 +118,11 @@ def test_a_round_that_closes_with_the_seal_of_the_one_before_is_told_too() -> No
     states: dict[int, bytes] = {}
     scene = Scene(chain)
 
-    def keep(state: ChainState) -> None:
-        scene.told.append(("closed", state.core.height))
+    def store_state(state: ChainState) -> None:
         states[state.core.height] = encode(state.core)
 
-    scene.follower.on_closed[:] = [keep]
+    scene.follower.subscribe(on_closed=store_state)
+
     chain.close_round(0)
     assert chain.state.closed is not None
     height = chain.state.closed.height

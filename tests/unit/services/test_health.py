@@ -61,7 +61,7 @@ def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Partici
     health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
     key = chain.trainers[trainer].public_key
     actual = Participation(f"trainer-{trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
-    actual._begun = 0
+    actual._first_height = 0
     return actual, health_issues, scheduler
 
 
