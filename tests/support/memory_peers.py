@@ -59,7 +59,7 @@ class MemoryLedgerPeer:
         return [_drop_body(block) for block in blocks if block is not None]
 
     def follow(self, height: int) -> Iterator[Block]:
-        """Yield each block from ``height`` on, with an empty body, until closed. **Raises** UsageError if below 1."""
+        """Yield each block from ``height`` on, with an empty body, until closed. The first block is block 1."""
         if height < 1:
             raise UsageError(f"Cannot start at block {height}; the first block is block 1.")
         while not self._closed.is_set():
@@ -96,7 +96,7 @@ class MemoryLedgerPeer:
         return []
 
     def get_model(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, or None. **Shapes**: (D,). **Raises** DataError if it is damaged."""
+        """Return the model with this digest, or None. Raise DataError if it is damaged."""
         return _read_model(self._models, digest, self._genesis)
 
     def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:

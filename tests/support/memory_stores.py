@@ -52,7 +52,7 @@ class MemoryStates:
         self._states[digest] = state
 
     def get(self, digest: bytes) -> bytes | None:
-        """Return the encoded state with this digest, or None. **Raises** DataError if the stored data is damaged."""
+        """Return the encoded state with this digest, or None. Raise DataError if the stored data is damaged."""
         state = self._states.get(digest)
         if state is not None:
             require_state(digest, state, "memory")

@@ -35,7 +35,7 @@ def compute_model(closed: ClosedRound) -> bytes:
 
 
 def get_duties(role: rules.ValidatorRole, state: ChainState) -> tuple[Duty, ...]:
-    """All that a validator owes, in the order in which it does it."""
+    """All duties of a validator, in the order in which it performs them."""
     scoring = rules.find_scoring_duties(role, state)
     return (*rules.get_first_duties(role, state), *scoring, *rules.get_last_duties(role, state))
 
@@ -75,14 +75,14 @@ class Replica:
             self.offset += 1
 
     def step(self) -> bool:
-        """Read on and do everything that is owed now; return whether something was published or computed."""
+        """Catch up with the log and perform all duties that are due. Return whether it did anything."""
         self.catch_up()
         before = (self.role, len(self.log))
         self.timers = []
         for duty in get_duties(self.role, self.state):
             self._perform(duty)
             if len(self.log) > before[1]:
-                break  # what is owed has changed
+                break  # the duties have changed
         self.catch_up()
         return (self.role, len(self.log)) != before
 
@@ -116,7 +116,7 @@ class Replica:
 
 
 def run(replicas: list[Replica], until: Callable[[ChainState], bool], expiries: int = 50) -> bool:
-    """Let everybody act, and time pass when nobody has anything to do; False when nothing moves any more."""
+    """Let all replicas act, and let their timers expire when they are idle. Return False if the chain stalls."""
     while expiries:
         moved = [replica.step() for replica in replicas]
         if until(replicas[0].state):

@@ -64,13 +64,17 @@ ENDLESS_MS = 600_000
 
 
 class SilentUpdates:
-    """The updates topic of a Kafka that takes a record and never says so."""
+    """The updates topic of a Kafka that takes records but never acknowledges them."""
 
     def __init__(self) -> None:
         self.taken = threading.Event()
         self._inner = MemoryBroker().open("updates", UPDATE_PARTITIONS)
-        self.partitions, self.read, self.seek = UPDATE_PARTITIONS, self._inner.read, self._inner.seek
-        self.ends, self.starts, self.close = self._inner.ends, self._inner.starts, self._inner.close
+        self.partitions = UPDATE_PARTITIONS
+        self.read = self._inner.read
+        self.seek = self._inner.seek
+        self.ends = self._inner.ends
+        self.starts = self._inner.starts
+        self.close = self._inner.close
         self.require_unchanged = self._inner.require_unchanged
 
     def find_partition(self, key: bytes) -> int:
@@ -120,43 +124,54 @@ class ServiceSimulation:
     """Validators, trainers and a ledger that know each other by topics and peers alone."""
 
     def __init__(self, settings: ResolvedSettings, directory: Path, *, is_study: bool = False) -> None:
-        self.settings, self.directory = settings, directory
+        self.settings = settings
+        self.directory = directory
         self.task = get_task(settings.task)
         self.prepared = prepare_chain(settings, self.task)
         self.chain = ServiceChain(self.prepared.genesis)
         if is_study:
             self.prepared, self.chain = start_study(self.prepared)
         self.genesis = self.prepared.genesis
+
         self.shards = build_shards(settings, self.task)
         self.identities = list(self.prepared.trainers)
         self.trainer_shards = list(self.shards.trainers)
         self.joins: dict[int, Join | None] = {}
-        self.broker = MemoryBroker()
-        self.validators: dict[int, tuple[Service, ValidatorService]] = {}
-        self.followers: dict[int, LightFollower] = {}
-        self.trainers: dict[int, Service] = {}
-        self.others: list[Service] = []
+
+        # A test may change these before it starts a service.
         self.tracer: Tracer = NO_TRACES
         self.keep_payloads = True
         self.keep_blocks = 0
         self.rounds = 0
         self.pause_height = sys.maxsize
         self.min_interval_ms = 0
-        self.snapshots: dict[int, Snapshots] = {}
         self.repeats_updates = False
+
+        # The services that run.
+        self.validators: dict[int, tuple[Service, ValidatorService]] = {}
+        self.followers: dict[int, LightFollower] = {}
+        self.trainers: dict[int, Service] = {}
+        self.others: list[Service] = []
+        self.snapshots: dict[int, Snapshots] = {}
+        self.fetched: Counter[str] = Counter()
+        """How many steps and whole models all trainers have fetched."""
+
+        # What survives the restart of a service.
+        self.broker = MemoryBroker()
         self.open_topics()
         self._validator_models = [self._build_models() for _ in self.prepared.validators]
         self.validator_payloads = [MemoryPayloads() for _ in self.prepared.validators]
         self.validator_seals = [MemorySeals() for _ in self.prepared.validators]
         self._validator_steps = [MemorySteps() for _ in self.prepared.validators]
-        self.fetched: Counter[str] = Counter()
-        """How many steps and whole models all trainers have fetched."""
         self._open_ledger(MemoryModels())
 
     def _open_ledger(self, models: MemoryModels) -> None:
         self.blocks = MemoryBlocks(build_initial_state(self.genesis).head_digest)
-        self.states, self.models, self.checkpoints = MemoryStates(), models, MemoryCheckpoints()
-        self.steps, self.index = MemorySteps(), MemoryModelIndex()
+        self.states = MemoryStates()
+        self.models = models
+        self.checkpoints = MemoryCheckpoints()
+        self.steps = MemorySteps()
+        self.index = MemoryModelIndex()
 
     @property
     def stores(self) -> LedgerStores:
@@ -178,7 +193,7 @@ class ServiceSimulation:
         return next((checkpoint for checkpoint in actual if checkpoint is not None), None)
 
     def open_topics(self) -> Topics:
-        """Handles of one's own to both topics."""
+        """New handles to both topics, with their own read positions."""
         return Topics(self.broker.open("log"), self.broker.open("updates", UPDATE_PARTITIONS))
 
     def _build_models(self) -> MemoryModels:
@@ -187,12 +202,12 @@ class ServiceSimulation:
         return models
 
     def fetch_model(self, digest: bytes) -> NDArray[np.float32] | None:
-        """What a validator or ledger is answered by the first validator that holds a model."""
+        """A model from the first validator that has it."""
         actual = (models.get(digest) for models in self._validator_models)
         return next((model for model in actual if model is not None), None)
 
     def start(self) -> None:
-        """Start everybody."""
+        """Start all validators, a ledger and all trainers."""
         for index in range(len(self.prepared.validators)):
             self.start_validator(index)
         self.start_ledger()
@@ -249,7 +264,9 @@ class ServiceSimulation:
         """A validator's reading keys and secrets on disk, if updates are encrypted."""
         if self.genesis.params.payloads == "open":
             return None
-        chain, place = build_initial_state(self.genesis).chain, self.directory / f"validator-{index}"
+
+        chain = get_chain_id(self.genesis)
+        place = self.directory / f"validator-{index}"
         place.mkdir(exist_ok=True)
         return ReadingStores(FileReadingKeys(place, chain), FileSecrets(place, chain), self.validator_payloads[index])
 
@@ -328,7 +345,7 @@ class ServiceSimulation:
         shutil.rmtree(self.directory / f"trainer-{index}")
 
     def wipe_ledger(self) -> None:
-        """Begin with the first model alone, as a ledger whose Redis was wiped; whoever used it must be stopped."""
+        """Begin with the first model alone, as a ledger whose Redis was wiped. Stop ledgers and trainers first."""
         self._open_ledger(self._build_models())
 
     def stop_trainers(self, first: int) -> None:
@@ -341,16 +358,21 @@ class ServiceSimulation:
             self.others.pop().stop()
 
     def require_no_error(self) -> None:
-        for service in (*(thread for thread, _ in self.validators.values()), *self.trainers.values(), *self.others):
+        for service in self._list_services():
             if service.error is not None:
                 raise service.error
 
+    def _list_services(self) -> list[Service]:
+        validators = [thread for thread, _ in self.validators.values()]
+        return [*validators, *self.trainers.values(), *self.others]
+
     def get_height(self, index: int) -> int:
-        """The height that a validator has come to."""
-        return self.validators[index][1]._follower.state.height
+        """The height that a validator has reached."""
+        _, service = self.validators[index]
+        return service.state.height
 
     def wait_for_height(self, height: int) -> None:
-        """Until every validator that runs, every trainer and the ledger have come so far."""
+        """Wait until every running validator, every trainer and the ledger have reached this height."""
 
         def arrived() -> bool:
             self.require_no_error()
@@ -385,8 +407,8 @@ class ServiceSimulation:
         return [block for block in actual if block is not None]
 
     def stop(self) -> None:
-        """Stop everybody; raises what one of them raised."""
-        services = [*(thread for thread, _ in self.validators.values()), *self.trainers.values(), *self.others]
+        """Stop all services. If one of them has failed, raise its error."""
+        services = self._list_services()
         for service in services:
             service.loop.stop()
         for service in services:

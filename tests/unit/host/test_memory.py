@@ -56,7 +56,7 @@ def thawed() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_cycles_are_looked_for_seldom_and_only_for_a_while(thawed: None, request: pytest.FixtureRequest) -> None:
+def test_garbage_is_collected_rarely_only_inside_the_block(thawed: None, request: pytest.FixtureRequest) -> None:
     request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
     gc.set_threshold(700)  # the default of Python, which conftest.py has raised
     thresholds = gc.get_threshold()

@@ -13,7 +13,7 @@ from flobc.host.process_pool import ProcessPool, WorkerDied
 from tests.support.waiting import PATIENCE_S, wait_until
 
 
-def test_an_exception_is_raised_in_the_caller_and_the_pool_goes_on() -> None:
+def test_an_exception_is_raised_in_the_caller_and_the_pool_continues() -> None:
     with ProcessPool(1) as pool:
         with pytest.raises(ValueError, match="'seven'"):
             pool.call(int, "seven")
@@ -51,7 +51,7 @@ def test_starting_a_worker_leaves_the_environment_alone(monkeypatch: pytest.Monk
     assert inherited == f"{setting}\n"
 
 
-def test_a_killed_worker_is_told_in_one_sentence() -> None:
+def test_a_killed_worker_is_reported_in_one_sentence() -> None:
     with ProcessPool(1) as pool, pytest.raises(WorkerDied, match="exit code -9; the machine may have too little"):
         pool.call(signal.raise_signal, signal.SIGKILL)
 
@@ -90,14 +90,14 @@ FORKING = """
 import functools, os, sys, threading
 from flobc.host.process_pool import PoolFactory
 sys.inherited = True
-LOOK = "hasattr(__import__('sys'), 'inherited'), __import__('os').getcwd()"
+PROBE = "hasattr(__import__('sys'), 'inherited'), __import__('os').getcwd()"
 pools = PoolFactory()
 if sys.argv[1] == "after a thread":
     threading.Thread(target=threading.Event().wait, daemon=True).start()
 pools.fork(2)
 for _ in range(int(sys.argv[2])):
     with pools.build(2, functools.partial(os.chdir, "/")) as pool:
-        print(*pool.call(eval, LOOK))
+        print(*pool.call(eval, PROBE))
 pools.close()
 """
 

@@ -74,7 +74,7 @@ def simulation() -> Simulation:
     return Simulation()
 
 
-def test_what_is_added_before_a_start_is_one_pass(simulation: Simulation) -> None:
+def test_trainings_added_before_a_start_are_one_pass(simulation: Simulation) -> None:
     start = np.full(simulation.engine.coding.layout.size, 0.25, np.float32)
     added = {
         "one": simulation.add("one", 1),
@@ -82,35 +82,35 @@ def test_what_is_added_before_a_start_is_one_pass(simulation: Simulation) -> Non
         "three": simulation.add("three", 3),
     }
     assert simulation.task.passes == []
-    simulation.joint.start()
+    simulation.batching.start()
     simulation.scheduler.run()
     assert simulation.task.passes == [3]
     for name, training in added.items():
         assert np.array_equal(simulation.results[name], simulation.compute_alone(training))  # type: ignore[arg-type]
-    simulation.joint.start()
+    simulation.batching.start()
     simulation.scheduler.run()
     assert simulation.task.passes == [3], "nothing is trained twice"
     simulation.add("four", 4)
-    simulation.joint.start()
+    simulation.batching.start()
     simulation.scheduler.run()
     assert simulation.task.passes == [3, 1]
 
 
-def test_unlike_settings_or_models_are_passes_of_their_own(simulation: Simulation) -> None:
+def test_other_settings_or_models_get_their_own_pass(simulation: Simulation) -> None:
     simulation.add("one", 1)
     simulation.add("two", 2, how=OTHERWISE)
     simulation.add("three", 3)
-    simulation.joint.start()
+    simulation.batching.start()
     simulation.scheduler.run()
     assert sorted(simulation.task.passes) == [1, 2]
     assert len(simulation.results) == 3
 
 
-def test_a_model_that_is_gone_gives_everybody_nothing(simulation: Simulation) -> None:
+def test_all_results_are_none_if_the_model_is_gone(simulation: Simulation) -> None:
     simulation.model = b"\1" * 32
     simulation.add("one", 1)
     simulation.add("two", 2)
-    simulation.joint.start()
+    simulation.batching.start()
     simulation.scheduler.run()
     assert simulation.results == {"one": None, "two": None}
     assert simulation.task.passes == []

@@ -30,14 +30,14 @@ def test_a_result_known_already_is_not_computed() -> None:
 
 def test_threads_that_ask_together_share_one_computation() -> None:
     memo: ByteBoundedMemo[bytes] = ByteBoundedMemo(100, len)
-    everybody, calls = threading.Barrier(8), []
+    barrier, calls = threading.Barrier(8), []
 
     def compute() -> bytes:
         calls.append(1)
         return b"value"
 
     def ask() -> bytes:
-        everybody.wait()
+        barrier.wait()
         return memo.get(b"key", compute)
 
     with ThreadPoolExecutor(8) as executor:
@@ -58,7 +58,7 @@ def test_a_failure_is_raised_and_not_remembered() -> None:
 
 
 @given(st.lists(st.integers(0, 9), max_size=60), st.integers(0, 60), st.integers(1, 4))
-def test_holds_no_more_than_its_bytes_or_its_least(keys: list[int], limit: int, minimum: int) -> None:
+def test_holds_no_more_than_its_limit_or_its_minimum(keys: list[int], limit: int, minimum: int) -> None:
     """What is asked for last stays longest."""
     memo: ByteBoundedMemo[bytes] = ByteBoundedMemo(limit, len, minimum)
     computed: list[int] = []

@@ -30,7 +30,7 @@ def play(rounds: int) -> Chain:
     return chain
 
 
-def test_catches_up_and_tells_each_commit_once() -> None:
+def test_catches_up_and_reports_each_commit_once() -> None:
     chain, log = play(3), MemoryLog()
     follower, commits = build_follower(chain, log)
     for record in chain.log:
@@ -118,7 +118,7 @@ def test_the_open_round_is_repeated_without_writing_it_twice() -> None:
     assert fingerprint(late.state) == fingerprint(chain.state)
 
 
-def test_the_log_stands_where_the_open_round_goes_otherwise() -> None:
+def test_the_log_wins_if_a_resumed_round_differs() -> None:
     chain, log = play(1), MemoryLog()
     opened = len(chain.log)
     chain.play_round()
@@ -134,7 +134,7 @@ def test_the_log_stands_where_the_open_round_goes_otherwise() -> None:
 
 
 @given(st.binary(min_size=1, max_size=20))
-def test_what_is_refused_is_written_behind_the_log_that_stood(noise: bytes) -> None:
+def test_a_refused_record_is_appended_after_the_existing_log(noise: bytes) -> None:
     chain, log = play(1), MemoryLog()
     for record in [*chain.log, bytes([0]) + noise]:
         log.append(record)

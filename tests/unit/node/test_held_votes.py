@@ -1,4 +1,4 @@
-"""How long a validator holds its votes to send them together, and who lists the updates (ROUND-21)."""
+"""How long a validator holds its votes to send them together, and which one lists the updates (ROUND-21)."""
 
 import sys
 from collections.abc import Callable
@@ -38,8 +38,10 @@ class EqualScorer:
 class SentVotes(Follower):
     """A log that nobody reads. It notes when a batch was sent, and how many votes it contained."""
 
-    def __init__(self, chain: Chain, clock: VirtualScheduler) -> None:
-        self.state, self._clock = chain.state, clock
+    def __init__(self, chain: Chain, clock: VirtualScheduler, vote_delay_ms: int | None) -> None:
+        self.state = chain.state
+        self.vote_delay_ms = vote_delay_ms
+        self._clock = clock
         self.batches: list[tuple[int, int]] = []
 
     def publish(self, record: bytes) -> bool:
@@ -54,8 +56,7 @@ def send_votes(judged: int, limit_ms: int | None) -> list[tuple[int, int]]:
     chain = Chain(params=build_params("bsp"))
     with ThreadPoolExecutor(1) as executor:
         clock = VirtualScheduler(executor)
-        sent = SentVotes(chain, clock)
-        sent.vote_delay_ms = limit_ms
+        sent = SentVotes(chain, clock, vote_delay_ms=limit_ms)
         durations = Durations(0, spread_ppm=0, score_ms=1, evaluate_ms=1)
         node = ValidatorNode(
             Environment(sent, clock, durations), chain.validators[0], cast(Scorer, EqualScorer()), MemorySeals()
@@ -109,8 +110,8 @@ class Round:
         ]
         durations = Durations(0, spread_ppm=0, score_ms=1, evaluate_ms=1)
         self.nodes = [
-            ValidatorNode(Environment(follower, self.clock, durations), who, cast(Scorer, EqualScorer()), MemorySeals())
-            for follower, who in zip(self.followers, chain.validators[dishonest:], strict=True)
+            ValidatorNode(Environment(follower, self.clock, durations), key, cast(Scorer, EqualScorer()), MemorySeals())
+            for follower, key in zip(self.followers, chain.validators[dishonest:], strict=True)
         ]
 
     def append(self, key: bytes, value: bytes) -> Future[None]:

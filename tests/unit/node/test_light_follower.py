@@ -1,4 +1,4 @@
-"""A trainer believes a quorum of the validators in force and nobody else, and outlives whatever its ledger says."""
+"""A trainer trusts only a quorum of the validators in force, and survives any answer of its ledger."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def build_stores() -> tuple[MemoryBlocks, MemoryStates]:
 
 
 class Ledger(MemoryLedgerPeer):
-    """An honest ledger that says, in each ``follow`` and ``get_state``, first what the story holds for it.
+    """A ledger whose first blocks and states pass through the given functions. Its later answers are honest.
 
     It has no block yet when it is asked for its newest, so it is followed from the genesis.
     """
@@ -83,23 +83,23 @@ class Ledger(MemoryLedgerPeer):
 
 
 class Trainer:
-    """A follower of a ledger, and the states that it told."""
+    """A follower of a ledger, and the states that it delivered."""
 
     def __init__(self, ledger: MemoryLedgerPeer) -> None:
         self.ledger = ledger
         self.scheduler = HandScheduler()
         self.follower = LightFollower(CHAIN.genesis, ledger, self.scheduler, CHAIN.genesis.trainers)
-        self.told: list[ChainState] = []
+        self.states: list[ChainState] = []
         self.published: list[bytes] = []
 
     def start(self) -> None:
-        self.follower.start(on_block=self.told.append, on_publish=self.published.append)
+        self.follower.start(on_block=self.states.append, on_publish=self.published.append)
 
     def live(self, blocks: int = ROUNDS) -> None:
-        """Follow until so many blocks were told."""
+        """Follow until this many blocks were delivered."""
         self.start()
         try:
-            assert self.scheduler.run_until(lambda: len(self.told) >= blocks), "no further block came"
+            assert self.scheduler.run_until(lambda: len(self.states) >= blocks), "no further block came"
         finally:
             self.ledger.close()
             self.follower.stop(10)
@@ -107,11 +107,11 @@ class Trainer:
         assert not self.follower._thread.is_alive()
 
     def require_truth(self, since: int = 1) -> None:
-        """Every block from this height was told once, in its order, each with the state that the log makes."""
-        assert [state.head for state in self.told] == [
+        """Every block from this height was delivered once, in order, each with the state that the log makes."""
+        assert [state.head for state in self.states] == [
             dataclasses.replace(block, body=EMPTY_BODY) for block in CHAIN.blocks[since - 1 :]
         ]
-        for state, data in zip(self.told, STATES[since - 1 :], strict=True):
+        for state, data in zip(self.states, STATES[since - 1 :], strict=True):
             core = decode(CoreState, data)
             newest = {key: known for key, known in core.known.items() if known.base_height == core.height - 1}
             assert state.core == dataclasses.replace(
@@ -199,7 +199,7 @@ def test_follows_from_the_genesis() -> None:
     assert fingerprint(trainer.follower.state) == fingerprint(build_initial_state(CHAIN.genesis))
     trainer.live()
     trainer.require_truth()
-    assert trainer.follower.state is trainer.told[-1]
+    assert trainer.follower.state is trainer.states[-1]
 
 
 def test_its_state_moves_on_the_loop_alone() -> None:
@@ -208,7 +208,7 @@ def test_its_state_moves_on_the_loop_alone() -> None:
     trainer.start()
     assert trainer.scheduler.run_until(lambda: not trainer.scheduler._ready.empty())
     assert trainer.follower.state is before
-    assert trainer.scheduler.run_until(lambda: bool(trainer.told))
+    assert trainer.scheduler.run_until(lambda: bool(trainer.states))
     trainer.ledger.close()
     trainer.follower.stop(10)
 
@@ -216,7 +216,7 @@ def test_its_state_moves_on_the_loop_alone() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("height", range(ROUNDS))
 @pytest.mark.parametrize("name", FORGERIES)
-def test_a_forged_block_is_never_told_and_the_genuine_one_is_taken_later(name: str, height: int) -> None:
+def test_a_forged_block_is_never_delivered_and_the_genuine_one_is_taken_later(name: str, height: int) -> None:
     """CHAIN-6, CHAIN-8: whatever of header and certificate is false, the head stays."""
     genuine: list[Callable[[Block], Block]] = [lambda block: block] * height
     ledger = Ledger([*genuine, FORGERIES[name]], [])
@@ -228,8 +228,8 @@ def test_a_forged_block_is_never_told_and_the_genuine_one_is_taken_later(name: s
 
 @pytest.mark.parametrize("height", range(ROUNDS))
 @pytest.mark.parametrize("name", LIES)
-def test_a_false_state_is_never_told(name: str, height: int) -> None:
-    ledger = Ledger([], [*[lambda data: data] * height, LIES[name]])
+def test_a_false_state_is_never_delivered(name: str, height: int) -> None:
+    ledger = Ledger([], [lambda data: data] * height + [LIES[name]])
     trainer = Trainer(ledger)
     trainer.live()
     assert ledger.states == []
@@ -252,7 +252,7 @@ def test_outlives_every_error_of_its_ledger(error: FlobcError) -> None:
 )
 def test_any_story_ends_with_the_true_chain(stories: list, states: list) -> None:
     ledger = Ledger(
-        [summary or (lambda block: block) for summary in stories], [lie or (lambda data: data) for lie in states]
+        [forgery or (lambda block: block) for forgery in stories], [lie or (lambda data: data) for lie in states]
     )
     trainer = Trainer(ledger)
     trainer.live()
@@ -272,7 +272,7 @@ class ShortStreams(Ledger):
             yield next(super().follow(height))
 
 
-def test_goes_on_after_a_stream_that_ended() -> None:
+def test_continues_after_a_stream_that_ended() -> None:
     ledger = ShortStreams()
     trainer = Trainer(ledger)
     trainer.live()
@@ -293,10 +293,10 @@ def test_a_stop_does_not_wait_for_the_next_try(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(light_follower, "RETRY_S", 60.0)
     trainer = Trainer(Ledger([lambda block: block, raising(TROUBLE[0])], []))  # type: ignore[list-item]
     trainer.live(blocks=1)
-    assert len(trainer.told) == 1
+    assert len(trainer.states) == 1
 
 
-def test_what_a_trainer_has_to_say_goes_another_way_than_the_log() -> None:
+def test_published_records_go_to_the_callback_and_change_no_state() -> None:
     trainer = Trainer(Ledger([], []))
     trainer.live(blocks=1)
     follower = trainer.follower
@@ -391,7 +391,7 @@ def test_a_ledger_that_names_a_height_it_cannot_show_is_passed_over(monkeypatch:
 
 
 class Grown(Ledger):
-    """A ledger that has blocks already; ``heads`` are told first when it is asked for its newest."""
+    """A ledger that has blocks already; ``heads`` change its first answers about the newest one."""
 
     def __init__(self, height: int, heads: list[Callable[[Block], Block]], states: list) -> None:
         super().__init__([], states)
@@ -418,7 +418,7 @@ def test_begins_at_the_newest_block_and_asks_for_no_older_one(height: int) -> No
 
 
 @pytest.mark.parametrize("name", [name for name in FORGERIES if name not in ("the wrong place", "another chain")])
-def test_a_forged_newest_block_is_never_told(name: str) -> None:
+def test_a_forged_newest_block_is_never_delivered(name: str) -> None:
     ledger = Grown(2, [FORGERIES[name]], [])
     trainer = Trainer(ledger)
     trainer.live(blocks=ROUNDS - 1)
@@ -427,7 +427,7 @@ def test_a_forged_newest_block_is_never_told(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", LIES)
-def test_a_false_state_of_the_newest_block_is_never_told(name: str) -> None:
+def test_a_false_state_of_the_newest_block_is_never_delivered(name: str) -> None:
     ledger = Grown(2, [], [LIES[name]])
     trainer = Trainer(ledger)
     trainer.live(blocks=ROUNDS - 1)

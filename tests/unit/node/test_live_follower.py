@@ -32,7 +32,7 @@ CHAIN = play(2)
 
 
 class Scene:
-    """A follower on a topic in memory, and everything that it tells."""
+    """A follower on a topic in memory, and all events that it reports."""
 
     def __init__(self, chain: Chain, topic: Topic | None = None) -> None:
         self.scheduler = HandScheduler()
@@ -41,11 +41,11 @@ class Scene:
         state = build_initial_state(chain.genesis)
         self.follower = LiveFollower(self.topic, state, self.scheduler, on_failure=self.failures.append)
         self.follower.expect(self.topic.ends())
-        self.told: list[tuple[str, int]] = []
+        self.events: list[tuple[str, int]] = []
         self.refused: list[bytes] = []
         self.lost = 0
-        self.follower.subscribe(on_commit=lambda state: self.told.append(("commit", state.height)))
-        self.follower.subscribe(on_closed=lambda state: self.told.append(("closed", state.core.height)))
+        self.follower.subscribe(on_commit=lambda state: self.events.append(("commit", state.height)))
+        self.follower.subscribe(on_closed=lambda state: self.events.append(("closed", state.core.height)))
         self.follower.subscribe(on_refused=lambda step: self.refused.append(step.record))
         self.follower.subscribe(on_lost=self._on_lost)
 
@@ -78,13 +78,12 @@ noise = st.lists(
 
 
 @given(noise, st.lists(st.integers(1, 9), max_size=12))
-def test_whatever_the_batches_and_the_noise_it_is_the_embedded_followers_chain(
-    extra: list[tuple[int, bytes]], sizes: list[int]
-) -> None:
+def test_any_batches_and_noise_give_the_chain_of_a_shared_log(extra: list[tuple[int, bytes]], sizes: list[int]) -> None:
     """CHAIN-10: the state is the log's alone, however it was read."""
     records = list(CHAIN.log)
     for index, record in sorted(extra, key=lambda item: -item[0]):
         records.insert(index, record)
+
     log = MemoryLog()
     commits: list[int] = []
     reference = SharedLog(log, build_initial_state(CHAIN.genesis))
@@ -93,27 +92,29 @@ def test_whatever_the_batches_and_the_noise_it_is_the_embedded_followers_chain(
     for record in records:
         log.append(record)
         scene.topic.append(b"", record)
+
     reference.catch_up()
     entries = scene.topic.read(0.0)
     for size in [*sizes, len(entries)]:
         scene.follower.take(entries[:size])
         entries = entries[size:]
+
     assert fingerprint(scene.follower.state) == fingerprint(reference.state)
     assert scene.follower.rejected == reference.rejected
     assert scene.follower.offset == reference.offset == len(records)
-    assert [height for kind, height in scene.told if kind == "commit"] == commits
+    assert [height for kind, height in scene.events if kind == "commit"] == commits
 
 
-def test_tells_closings_and_blocks_in_their_order() -> None:
+def test_reports_closings_and_blocks_in_order() -> None:
     scene = Scene(CHAIN)
     for record in CHAIN.log:
         scene.topic.append(b"", record)
     scene.read()
-    assert scene.told == [("closed", 1), ("commit", 1), ("closed", 2), ("commit", 2)]
+    assert scene.events == [("closed", 1), ("commit", 1), ("closed", 2), ("commit", 2)]
 
 
-def test_a_round_that_closes_with_the_seal_of_the_one_before_is_told_too() -> None:
-    """Votes go on while a block is sealed, so the sealing record may close the next round at once (ROUND-12)."""
+def test_a_round_that_closes_with_the_previous_seal_is_reported_too() -> None:
+    """Votes continue while a block is sealed, so the sealing record may close the next round at once (ROUND-12)."""
     chain = Chain(params=build_params("bap", majority_ratio_ppm=1, max_staleness=4))
     states: dict[int, bytes] = {}
     scene = Scene(chain)
@@ -134,7 +135,7 @@ def test_a_round_that_closes_with_the_seal_of_the_one_before_is_told_too() -> No
     for record in chain.log:
         scene.topic.append(b"", record)
     scene.read()
-    assert scene.told == [("closed", 1), ("commit", 1), ("closed", 2), ("commit", 2)]
+    assert scene.events == [("closed", 1), ("commit", 1), ("closed", 2), ("commit", 2)]
     for block in chain.blocks:
         assert compute_state_digest(states[block.height]) == block.header.state
 
@@ -182,7 +183,7 @@ def test_only_messages_of_one_kind_wait_for_each_other() -> None:
     assert not scene.follower.is_waiting(Ready)
 
 
-def test_what_is_acknowledged_and_never_read_back_is_told_as_lost_once_and_may_be_sent_again() -> None:
+def test_a_record_that_is_never_read_back_is_reported_lost_once_and_may_be_resent() -> None:
     topic = SilentTopic()
     scene = Scene(CHAIN, topic)
     scene.follower.publish(CHAIN.log[0])
@@ -200,7 +201,7 @@ def test_what_is_acknowledged_and_never_read_back_is_told_as_lost_once_and_may_b
     assert len(topic.answers) == 2
 
 
-def test_a_failed_answer_is_told_after_the_delay_it_asks_for_and_not_again() -> None:
+def test_a_failed_append_is_reported_once_after_its_delay() -> None:
     topic = SilentTopic()
     scene = Scene(CHAIN, topic)
     scene.follower.publish(CHAIN.log[0])
@@ -213,7 +214,7 @@ def test_a_failed_answer_is_told_after_the_delay_it_asks_for_and_not_again() -> 
     assert scene.lost == 1
 
 
-def test_an_answer_that_no_trying_again_can_mend_is_handed_on() -> None:
+def test_a_permanent_error_of_the_log_is_passed_on() -> None:
     topic = SilentTopic()
     scene = Scene(CHAIN, topic)
     scene.follower.publish(CHAIN.log[0])
@@ -261,7 +262,7 @@ def find_refused() -> tuple[int, bytes]:
 
 
 def test_own_record_that_comes_too_late_wakes_its_sender_and_is_not_sent_again_before_the_next_block() -> None:
-    """What is owed now was held back while the record was on its way; the state may not move by itself any more."""
+    """Duties were held back while the record was on its way, and no later record may come to wake the node."""
     scene = Scene(CHAIN)
     index, late = find_refused()
     for record in CHAIN.log[:index]:
@@ -282,7 +283,7 @@ def test_own_record_that_comes_too_late_wakes_its_sender_and_is_not_sent_again_b
     assert [entry.value for entry in scene.topic.read(0.0)] == [late]
 
 
-def test_others_refused_records_wake_nobody() -> None:
+def test_refused_records_of_other_nodes_are_not_reported_lost() -> None:
     scene = Scene(CHAIN)
     _, late = find_refused()
     scene.topic.append(b"", late)
@@ -305,7 +306,7 @@ def test_nothing_is_caught_up_with_before_the_logs_end_is_known() -> None:
     assert follower.caught_up
 
 
-def test_goes_on_from_a_state_and_its_offset() -> None:
+def test_resumes_from_a_state_and_its_offset() -> None:
     half = len(CHAIN.log) // 2
     scene = Scene(CHAIN)
     entries = [Entry(0, index, record) for index, record in enumerate(CHAIN.log)]
@@ -317,7 +318,7 @@ def test_goes_on_from_a_state_and_its_offset() -> None:
     assert fingerprint(other.state) == fingerprint(CHAIN.state)
 
 
-def test_a_log_that_takes_nothing_now_holds_nobody_up_and_is_tried_again() -> None:
+def test_an_unreachable_log_does_not_block_and_is_retried() -> None:
     broker = MemoryBroker()
     outbox = Outbox(broker.open("log"))
     scheduler = HandScheduler()

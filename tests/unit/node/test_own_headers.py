@@ -53,7 +53,7 @@ def test_what_others_wrote_in_a_trainers_name_does_not_count() -> None:
     assert find(broker, KEYS) == {KEYS[0]: (3, 0)}
 
 
-def test_a_topic_that_is_away_is_no_empty_topic() -> None:
+def test_an_unreachable_topic_does_not_count_as_empty() -> None:
     broker = MemoryBroker()
     topic = broker.open("updates", 2)
     broker.set_away(True)
@@ -120,7 +120,7 @@ def test_records_are_waited_for_until_they_are_deleted() -> None:
 
 
 @pytest.fixture
-def kept(tmp_path) -> FileLastHeader:  # type: ignore[no-untyped-def]
+def store(tmp_path) -> FileLastHeader:  # type: ignore[no-untyped-def]
     return FileLastHeader(tmp_path / "signed", CHAIN, KEYS[0])
 
 
@@ -128,22 +128,22 @@ def build_header(base: int, k: int) -> UpdateHeader:
     return build_payload(0, base, k).header
 
 
-def test_only_a_higher_header_takes_the_files_place(kept: FileLastHeader) -> None:
-    assert kept.load() is None
+def test_only_a_higher_header_takes_the_files_place(store: FileLastHeader) -> None:
+    assert store.load() is None
     for header, held in (((2, 1), (2, 1)), ((2, 0), (2, 1)), ((1, 7), (2, 1)), ((3, 0), (3, 0))):
-        kept.save(build_header(*header))
-        actual = kept.load()
+        store.save(build_header(*header))
+        actual = store.load()
         assert actual is not None
         assert (actual.base_height, actual.k) == held
     assert actual == build_header(3, 0)
 
 
-def test_a_damaged_or_strange_file_is_not_taken(kept: FileLastHeader) -> None:
-    kept.save(build_header(2, 0))
-    path = kept._path
+def test_a_damaged_or_strange_file_is_not_taken(store: FileLastHeader) -> None:
+    store.save(build_header(2, 0))
+    path = store._path
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(DataError, match="damaged"):
-        kept.load()
+        store.load()
     path.write_bytes(encode_record(build_payload(1, 2, 0).header))
     with pytest.raises(DataError, match="no header of this trainer"):
-        kept.load()
+        store.load()

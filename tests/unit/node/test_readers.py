@@ -65,7 +65,7 @@ def test_records_arrive_in_order_on_the_loops_thread(scheduler: WallScheduler) -
     assert reading.threads == {threading.get_ident()}
 
 
-def test_starts_where_it_is_told_to(scheduler: WallScheduler) -> None:
+def test_starts_at_the_given_offset(scheduler: WallScheduler) -> None:
     topic = MemoryBroker().open("log")
     for number in range(4):
         topic.append(b"", b"%d" % number)
@@ -76,7 +76,7 @@ def test_starts_where_it_is_told_to(scheduler: WallScheduler) -> None:
     assert reading.entries == [Entry(0, 3, b"3")]
 
 
-def test_a_topic_that_is_away_is_tried_again(scheduler: WallScheduler) -> None:
+def test_an_unreachable_topic_is_retried(scheduler: WallScheduler) -> None:
     broker = MemoryBroker()
     topic = broker.open("log")
     topic.append(b"", b"record")
@@ -90,7 +90,7 @@ def test_a_topic_that_is_away_is_tried_again(scheduler: WallScheduler) -> None:
     assert len(reading.entries) == 1
 
 
-def test_what_can_never_succeed_is_told_on_the_loop_and_ends_the_reading(scheduler: WallScheduler) -> None:
+def test_a_permanent_error_is_reported_on_the_loop_and_ends_the_reader(scheduler: WallScheduler) -> None:
     broker = MemoryBroker()
     topic = broker.open("log")
     for number in range(3):
@@ -106,7 +106,7 @@ def test_what_can_never_succeed_is_told_on_the_loop_and_ends_the_reading(schedul
     assert len(reading.failures) == 1
 
 
-def test_a_loop_that_is_busy_is_not_buried() -> None:
+def test_a_busy_loop_causes_backpressure() -> None:
     """What a flooder sends faster than it can be handled stays with the broker."""
     scheduler, topic = HandScheduler(), CountedTopic()
     reading = Reading(topic, scheduler)

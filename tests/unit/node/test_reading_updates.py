@@ -77,14 +77,14 @@ def test_invalid_recipients_are_found_by_every_validator(wrong: tuple[int, ...])
             build_reader(index, key, identity("old", index)).read(encrypt(given), RECIPIENTS)
 
 
-def test_a_validator_without_its_reading_key_blames_nobody() -> None:
+def test_a_validator_without_its_reading_key_finds_no_fault() -> None:
     """PRIV-7: it lost the key, so it cannot judge; a vote for a fault would cost an honest trainer its trust."""
     with pytest.raises(NotFoundError, match="there is no key for it"):
         build_reader(1, identity("another")).read(encrypt(), RECIPIENTS)
 
 
 def test_two_validators_with_the_same_reading_key() -> None:
-    """PRIV-6: whoever announces another one's key can read nothing, and takes nothing away from the other one."""
+    """PRIV-6: a validator that announces another one's key can read nothing, and the other one still can."""
     copied = (RECIPIENTS[1], *RECIPIENTS[1:])
     assert list(build_reader(1, READING[1]).read(encrypt(copied), copied)) == list(CHUNKS)
     with pytest.raises(NotFoundError):

@@ -52,7 +52,7 @@ def test_of_one_identity_two_headers_are_taken_in_and_no_more() -> None:
     assert len(scene.delivered) == MAX_VARIANTS + 1, "another identity of the same trainer is none of it"
 
 
-def test_what_is_of_use_is_read_again_after_a_restart_although_it_is_stored() -> None:
+def test_a_wanted_update_is_read_again_after_a_restart_although_it_is_stored() -> None:
     """A power cut may damage what was not flushed, at all validators at once; Kafka has it."""
     scene = Scene()
     scene.send(build(0))
@@ -66,7 +66,7 @@ def test_what_is_of_use_is_read_again_after_a_restart_although_it_is_stored() ->
     assert scene.receiver.get_positions() == {3: 6}
 
 
-def test_an_update_that_never_becomes_whole_is_waited_for_while_it_is_of_use() -> None:
+def test_an_incomplete_update_is_awaited_while_it_is_wanted() -> None:
     scene = Scene()
     scene.send(build(0), chunks=False)
     assert scene.receiver.get_positions() == {3: 0}

@@ -37,7 +37,7 @@ def test_followers_share_states_that_are_those_of_the_fold() -> None:
     assert one is shared.state
 
 
-def test_each_block_is_told_of_once() -> None:
+def test_each_block_is_reported_once() -> None:
     start, records = play()
     shared, heights = SharedLog(MemoryLog(), start, remembers=True), []
     shared.subscribe(on_commit=lambda state: heights.append(state.height))
@@ -47,7 +47,7 @@ def test_each_block_is_told_of_once() -> None:
     assert shared.size_bytes == sum(map(len, records))
 
 
-def test_what_all_have_passed_is_forgotten_and_can_still_be_folded() -> None:
+def test_a_forgotten_result_is_computed_again() -> None:
     start, records = play()
     held = []
     shared = SharedLog(MemoryLog(), start, remembers=True, on_append=lambda _, record: held.append(record))

@@ -1,4 +1,4 @@
-"""Sending to the updates topic: everybody is told, order is kept, and a Kafka that is gone keeps nobody."""
+"""Sending to the updates topic: each upload reports its outcome, order is kept, and a lost Kafka blocks no stop."""
 
 from __future__ import annotations
 
@@ -69,32 +69,32 @@ def sender(topic: MemoryTopic, scheduler: HandScheduler) -> Iterator[UpdateSende
     made.stop(PATIENCE_S)
 
 
-def test_records_arrive_in_order_and_everybody_is_told(
+def test_records_arrive_in_order_and_each_upload_reports_success(
     sender: UpdateSender, topic: MemoryTopic, scheduler: HandScheduler
 ) -> None:
-    told: list[tuple[int, bool]] = []
+    outcomes: list[tuple[int, bool]] = []
     for number in range(20):
         records = [b"%d/%d" % (number, part) for part in range(3)]
-        sender.send(Upload(b"trainer", records), lambda sent, number=number: told.append((number, sent)))  # type: ignore[misc]
-    assert scheduler.run_until(lambda: len(told) == 20)
-    assert told == [(number, True) for number in range(20)]
+        sender.send(Upload(b"trainer", records), lambda sent, number=number: outcomes.append((number, sent)))  # type: ignore[misc]
+    assert scheduler.run_until(lambda: len(outcomes) == 20)
+    assert outcomes == [(number, True) for number in range(20)]
     values = [entry.value for entry in topic.read(0.0)]
     assert values == [b"%d/%d" % (number, part) for number in range(20) for part in range(3)]
 
 
-def test_what_was_not_taken_is_told_so(sender: UpdateSender, broker: MemoryBroker, scheduler: HandScheduler) -> None:
-    told: list[bool] = []
+def test_a_failed_upload_reports_failure(sender: UpdateSender, broker: MemoryBroker, scheduler: HandScheduler) -> None:
+    outcomes: list[bool] = []
     broker.set_away(True)
-    sender.send(Upload(b"trainer", [b"lost"]), told.append)
-    assert scheduler.run_until(lambda: len(told) == 1)
+    sender.send(Upload(b"trainer", [b"lost"]), outcomes.append)
+    assert scheduler.run_until(lambda: len(outcomes) == 1)
     broker.set_away(False)
-    sender.send(Upload(b"trainer", [b"there"]), told.append)
-    assert scheduler.run_until(lambda: len(told) == 2)
-    assert told == [False, True]
+    sender.send(Upload(b"trainer", [b"there"]), outcomes.append)
+    assert scheduler.run_until(lambda: len(outcomes) == 2)
+    assert outcomes == [False, True]
 
 
 @pytest.mark.parametrize("blocks", [False, True])
-def test_a_topic_that_does_not_answer_keeps_nobody_from_ending(scheduler: HandScheduler, blocks: bool) -> None:
+def test_a_topic_that_does_not_answer_does_not_block_a_stop(scheduler: HandScheduler, blocks: bool) -> None:
     topic = SilentTopic(blocks=blocks)
     sender = UpdateSender(topic, scheduler)
     sender.start()
@@ -111,18 +111,18 @@ def test_one_that_never_started_stops(topic: MemoryTopic, scheduler: HandSchedul
     UpdateSender(topic, scheduler).stop(PATIENCE_S)
 
 
-def test_what_no_trying_again_can_mend_is_handed_on(broker: MemoryBroker, scheduler: HandScheduler) -> None:
+def test_a_permanent_error_is_passed_on(broker: MemoryBroker, scheduler: HandScheduler) -> None:
     class Refusing(MemoryTopic):
         def append(self, key: bytes, value: bytes, traces: object = ()) -> Future[None]:
             raise UsageError("Kafka refuses it.")
 
     failures: list[FlobcError] = []
-    told: list[bool] = []
+    outcomes: list[bool] = []
     sender = UpdateSender(Refusing("updates", broker.open("updates")._log), scheduler, failures.append)
     sender.start()
-    sender.send(Upload(b"trainer", [b"record"]), told.append)
-    assert scheduler.run_until(lambda: bool(failures) and bool(told))
-    assert told == [False]
+    sender.send(Upload(b"trainer", [b"record"]), outcomes.append)
+    assert scheduler.run_until(lambda: bool(failures) and bool(outcomes))
+    assert outcomes == [False]
     assert str(failures[0]) == "Kafka refuses it."
     sender.stop(PATIENCE_S)
 
@@ -149,13 +149,13 @@ def test_an_upload_continues_where_it_failed(broker: MemoryBroker, scheduler: Ha
     topic = Cut("updates", broker.open("updates")._log)
     sender = UpdateSender(topic, scheduler)
     sender.start()
-    upload, told = Upload(b"trainer", records), list[bool]()
-    while True not in told:
-        topic.is_cut, count = False, len(told)
-        sender.send(upload, told.append)
-        assert scheduler.run_until(lambda count=count: len(told) > count)  # type: ignore[misc]
+    upload, outcomes = Upload(b"trainer", records), list[bool]()
+    while True not in outcomes:
+        topic.is_cut, count = False, len(outcomes)
+        sender.send(upload, outcomes.append)
+        assert scheduler.run_until(lambda count=count: len(outcomes) > count)  # type: ignore[misc]
     sender.stop(PATIENCE_S)
-    assert False in told
+    assert False in outcomes
     assert [entry.value for entry in topic.read(0.0)] == records, "each record once, in order"
 
 
@@ -174,9 +174,9 @@ def test_no_more_than_the_window_waits_for_a_slow_link(
             threading.Timer(0.02, answers[-1].set_result, [None]).start()
             return answers[-1]
 
-    sender, told = UpdateSender(Slow(), scheduler), list[bool]()
+    sender, outcomes = UpdateSender(Slow(), scheduler), list[bool]()
     sender.start()
-    sender.send(Upload(b"trainer", [bytes(100_000)] * 30), told.append)
-    assert scheduler.run_until(lambda: told == [True])
+    sender.send(Upload(b"trainer", [bytes(100_000)] * 30), outcomes.append)
+    assert scheduler.run_until(lambda: outcomes == [True])
     sender.stop(PATIENCE_S)
     assert (len(waiting), max(waiting) <= 3) == (30, True)

@@ -129,7 +129,9 @@ def test_what_was_measured_survives_a_restart(tmp_path: Path, monkeypatch: pytes
     assert scrape(metrics)["flobc_store_days_left", labels] == HORIZON_DAYS
 
 
-def test_a_full_store_is_told_once_and_so_is_its_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_store_is_logged_once_when_full_and_once_when_it_has_room(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     capacity = DiskUsageMonitor(SILENCE, tmp_path)
     with caplog.at_level(logging.INFO):
         for used in (50, 96, 97, 40, 41):
@@ -180,7 +182,7 @@ def test_the_last_gibibytes_of_a_large_disk_are_room_enough(free: int, limit: in
     assert not Usage("redis", limit, 0).is_full
 
 
-def test_the_status_has_a_line_and_figures_for_each_store() -> None:
+def test_the_status_has_the_numbers_of_each_store() -> None:
     records = {"redis": UsageRecord(Usage("redis", 10, 0)), "disk": UsageRecord(Usage("disk", 96, 100))}
     assert describe_stores(records) == {
         "stores": {

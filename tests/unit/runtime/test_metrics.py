@@ -1,4 +1,4 @@
-"""What a service that follows the log counts of the chain, of learning and of those who take part."""
+"""What a service that follows the log counts of the chain, of learning and of its members."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_each_stage_of_a_round_is_measured_once_a_round() -> None:
         chain.play_round()
     actual = follower.catch_up()
     for stage, count in (("collect", 2), ("aggregate", 3), ("seal", 3)):
-        # where the first round began nobody knows who was not there
+        # a service cannot know when the first round began
         assert add_up(actual, "flobc_round_stage_seconds_count", stage=stage) == count, stage
 
 
@@ -184,7 +184,7 @@ def test_strangers_and_replayers_are_not_heard() -> None:
     assert follower.catch_up()["flobc_validators_heard", ()] == 3
 
 
-def test_evidence_is_counted_by_whom_it_convicts() -> None:
+def test_evidence_is_counted_by_the_convicted_role() -> None:
     chain = Chain()
     follower = Follower(chain)
     first, second = chain.update(0), chain.update(0, payload_root=digest("another"))
@@ -195,7 +195,7 @@ def test_evidence_is_counted_by_whom_it_convicts() -> None:
     assert actual["flobc_evidence_total", (("role", "trainer"),)] == 1
 
 
-def test_what_validators_find_of_the_model_is_told_one_by_one() -> None:
+def test_each_validator_has_its_own_loss_and_metric() -> None:
     chain = Chain()
     follower = Follower(chain)
     chain.report(0, loss=2_000_000, metric=100_000)
@@ -208,7 +208,7 @@ def test_what_validators_find_of_the_model_is_told_one_by_one() -> None:
     )
 
 
-def test_scores_weights_and_trust_are_told_as_shares() -> None:
+def test_scores_weights_and_trust_are_exported_as_shares() -> None:
     chain = Chain()
     follower = Follower(chain)
     chain.play_round(score=100_000)

@@ -55,7 +55,7 @@ def test_nothing_given_is_no_security(monkeypatch: pytest.MonkeyPatch) -> None:
         assert settings.build_tls() is None
 
 
-def test_sasl_has_a_mechanism_of_its_own_accord(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sasl_has_a_default_mechanism(monkeypatch: pytest.MonkeyPatch) -> None:
     kafka = load(monkeypatch, **SASL, KAFKA_CA="ca").build_kafka("ledger")
     assert (kafka.security_protocol, kafka.sasl_mechanism) == ("SASL_SSL", "SCRAM-SHA-512")
     assert (kafka.sasl_username, kafka.sasl_password, kafka.tls_ca_file) == ("ledger-0", SECRET, Path("ca"))
@@ -136,7 +136,7 @@ WRONG: list[tuple[dict[str, str], str]] = [
 
 
 @pytest.mark.parametrize(("given", "named"), WRONG)
-def test_what_does_not_go_together_is_one_sentence(
+def test_inconsistent_settings_are_refused_in_one_sentence(
     given: dict[str, str], named: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(UsageError) as refused:
@@ -213,11 +213,11 @@ def test_a_mistyped_line_is_named_by_its_number(
 ) -> None:
     write_file(here / "ledger.env", line)
     assert serve_with("--settings", "ledger.env") == (EXIT_USAGE, [])
-    said = capsys.readouterr().err
-    assert said.count("\n") == 1
-    assert f"line {len(GOOD) + 3} of" in said.lower()
-    assert words in said
-    assert SECRET not in said
+    message = capsys.readouterr().err
+    assert message.count("\n") == 1
+    assert f"line {len(GOOD) + 3} of" in message.lower()
+    assert words in message
+    assert SECRET not in message
 
 
 def test_a_file_that_is_not_there(capsys: pytest.CaptureFixture[str], preserved: None) -> None:

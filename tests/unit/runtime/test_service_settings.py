@@ -114,7 +114,7 @@ def test_a_wrong_variable_is_one_sentence(name: str, value: str, monkeypatch: py
     assert "s3cret" not in str(caught.value)
 
 
-def test_a_share_that_is_not_there_is_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_shard_is_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLOBC_INDEX", "4")
     with pytest.raises(UsageError) as caught:
         load_settings(LearnerSettings).get_shard_assignment()
@@ -284,7 +284,7 @@ from flobc.runtime import main
 from flobc.runtime.settings import LedgerSettings
 
 def run(settings, loop):
-    loop.repeat(lambda: (loop.fail(FlobcError("It cannot go on.")), threading.Event().wait()))
+    loop.repeat(lambda: (loop.fail(FlobcError("It cannot continue.")), threading.Event().wait()))
     loop.run()
 
 main.DRAIN_S = 0.1
@@ -292,7 +292,7 @@ main.run_service("flobc-node", "A node.", LedgerSettings, run, arguments=())
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == EXIT_STOPPED
-    assert "It cannot go on." in done.stderr
+    assert "It cannot continue." in done.stderr
 
 
 def test_what_libraries_print_becomes_lines_of_the_log() -> None:
@@ -327,7 +327,7 @@ sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=
     assert any("this is old" in message for message in messages)
 
 
-def test_other_libraries_speak_from_warning_on() -> None:
+def test_other_libraries_log_only_warnings_and_errors() -> None:
     set_up_logging("DEBUG")
     assert logging.getLogger("flobc").isEnabledFor(logging.DEBUG)
     assert logging.getLogger("flobc_validator.service").isEnabledFor(logging.DEBUG)

@@ -1,4 +1,4 @@
-"""Validators forget updates on request; the chain goes on, still verifies, and says what can no longer be checked."""
+"""Validators forget updates on request; the chain continues, still verifies, and says what can no longer be checked."""
 
 from __future__ import annotations
 
@@ -68,11 +68,13 @@ def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> N
     simulation.start()
     simulation.wait_for_height(4)
     assert verify(simulation).forgotten == ()
+
     trainer = simulation.prepared.trainers[0]
     kept = {header.update_id: header for header in simulation.validator_payloads[0].list_headers()}
     taken = [simulation.validator_payloads[0].get(update) for update in kept]
     forget(simulation, 3, [trainer])
     simulation.wait_for_height(read_state(simulation).height + 1)
+
     reader = SimulationReader(simulation)
     payload_reader = PayloadReader(simulation.genesis, secrets=reader.secrets)
     for payload in filter(None, taken):
@@ -83,6 +85,7 @@ def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> N
                 payload_reader.read(payload)
         else:
             assert payload_reader.read(payload)
+
     report = verify(simulation)
     assert report.forgotten[0] == 1
     assert report.complete

@@ -65,7 +65,7 @@ def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Partici
     return actual, health_issues, scheduler
 
 
-def test_a_cause_is_told_once_and_until_the_trainer_takes_part_again(
+def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
     chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "nodes" / "trainer-0" / FILE_NAME
@@ -86,9 +86,7 @@ def test_a_cause_is_told_once_and_until_the_trainer_takes_part_again(
     assert list(check_health_issues(tmp_path)) == []
 
 
-def test_a_spent_privacy_budget_is_told_for_good(
-    chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_spent_privacy_budget_stays_reported(chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """PRIV-17"""
     path = tmp_path / "nodes" / "trainer-0" / FILE_NAME
     path.parent.mkdir(parents=True)
@@ -120,6 +118,7 @@ def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
         rejected.votes(rejected.update(ABSENT), *[-900_000] * state.quorum)
         rejected.play_round(*range(ABSENT))
         state = rejected.state
+
     participation, health_issues, scheduler = watch(chain, ABSENT)
     participation._height = chain.state.height
     if published != "nothing":
@@ -127,10 +126,12 @@ def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
     for _ in range(2):
         participation.on_block(state)
         scheduler.advance(1)
+
     assert caplog.text.count(cause) == 1
     assert health_issues.is_reported(f"trainer-{ABSENT}") is not published.startswith("and"), (
         "one that is refused takes part"
     )
+
     present, health_issues, _ = watch(chain, 0)
     present.on_block(chain.state)
     assert not health_issues.is_reported("trainer-0")
@@ -150,10 +151,12 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
     simulation = ServiceSimulation(
         make_settings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=4), tmp_path
     )
+
     try:
         simulation.start_validator(0)
         simulation.start_ledger()
         wait_until(lambda: simulation.models.has(simulation.genesis.initial_model), "the ledger's start")
+
         # The others start later. If their rounds ended during its training, its speed would be to blame.
         with monkeypatch.context() as patch:
             if fault == "model":
@@ -166,14 +169,16 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
                 patch.setattr(simulation, "open_topics", lambda: Topics(simulation.broker.open("log"), updates))
             simulation.start_trainer(ABSENT)
             assert is_waiting.wait(PATIENCE_S)
+
         simulation.start_trainers((0, 1))
-        wait_until(lambda: f"trainer-{ABSENT} does not take part" in caplog.text, "the trainer's word")
+        wait_until(lambda: f"trainer-{ABSENT} does not take part" in caplog.text, "the trainer's report")
     finally:
         simulation.stop()
-    said = "\n".join(message for message in caplog.messages if f"trainer-{ABSENT}" in message)
-    assert cause in said
-    assert "rounds close before" not in said
-    assert "see its scores" not in said
+
+    messages = "\n".join(message for message in caplog.messages if f"trainer-{ABSENT}" in message)
+    assert cause in messages
+    assert "rounds close before" not in messages
+    assert "see its scores" not in messages
 
 
 @pytest.mark.slow
@@ -221,7 +226,7 @@ def ask_doctor(chain: Chain) -> Iterator[CheckResult]:
     return compare_members(chain.state, ledger)
 
 
-def test_the_doctor_sees_in_the_chain_who_is_missing(chain: Chain) -> None:
+def test_the_doctor_finds_missing_members_in_the_chain(chain: Chain) -> None:
     trainers, validators = ask_doctor(chain)
     assert trainers.level == "warning"
     assert trainers.message.endswith(f"see the logs of trainer-{ABSENT}.")
@@ -256,7 +261,7 @@ def test_the_doctor_does_not_count_a_trainer_of_a_young_chain_that_sent_nothing(
     assert trainers.message.startswith(f"{ABSENT} of {len(chain.trainers)} had an update accepted")
 
 
-def test_a_gap_is_found_where_it_is_in_the_whole_data() -> None:
+def test_a_missing_value_is_located_in_the_whole_data() -> None:
     """A party knows its own table, not in which order it was dealt out."""
     task = get_task(TASK)
     place = ShardAssignment(0, 3, "iid", 0, None)
@@ -269,14 +274,12 @@ def test_a_gap_is_found_where_it_is_in_the_whole_data() -> None:
     ]
 
 
-def test_one_missing_value_is_told_by_its_trainer_and_the_others_go_on(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_trainer_reports_a_missing_value_in_its_data(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.ERROR)
     simulation = ServiceSimulation(make_settings(task=TASK, trainers=3, validators=4, chunk_size=4), tmp_path)
     try:
         simulation.start()
-        wait_until(lambda: "its training gives" in caplog.text, "the trainer's word")
+        wait_until(lambda: "its training gives" in caplog.text, "the trainer's report")
     finally:
         simulation.stop()
 
@@ -299,14 +302,14 @@ class EndingWorkers(Metrics):
 def score_alone(
     task: str, directory: Path, metrics: Metrics
 ) -> Iterator[tuple[ScoringProcesses, EvaluateBase, list[str | None]]]:
-    """The processes of a chain's only validator, its first duty, and what they tell of its shard."""
+    """The processes of a chain's only validator, its first duty, and the causes that they report."""
     prepared = prepare_chain(make_settings(task=task, trainers=2, validators=1), get_task(task))
     FileModels(directory / "models").put(prepared.genesis.initial_model, prepared.initial_model)
     settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
-    told: list[str | None] = []
-    processes = ScoringProcesses(settings, prepared.genesis, metrics, on_nonfinite_loss=told.append)
+    causes: list[str | None] = []
+    processes = ScoringProcesses(settings, prepared.genesis, metrics, on_nonfinite_loss=causes.append)
     try:
-        yield processes, EvaluateBase(0, prepared.genesis.initial_model), told
+        yield processes, EvaluateBase(0, prepared.genesis.initial_model), causes
     finally:
         processes.close()
 
@@ -315,14 +318,14 @@ def score_alone(
 def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
     """Once, and also when the worker that was to find the place has ended."""
     metrics = EndingWorkers()
-    with score_alone(TASK, tmp_path, metrics) as (processes, duty, told):
+    with score_alone(TASK, tmp_path, metrics) as (processes, duty, causes):
         metrics.processes = processes
         with pytest.raises(TransientError, match="ended unexpectedly"):
             processes.evaluate(duty)
-        assert told == []
+        assert causes == []
         for _ in range(2):
             processes.evaluate(duty)
-    (cause,) = told
+    (cause,) = causes
     assert cause is not None
     assert "its shard's features have nan in row" in cause
 
@@ -330,14 +333,14 @@ def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_validator_whose_shard_does_not_fit_the_model_says_so(tmp_path: Path) -> None:
     """It gives no votes at all, and evaluates again in vain."""
-    with score_alone(MISFIT_TASK, tmp_path, Metrics()) as (processes, duty, told):
+    with score_alone(MISFIT_TASK, tmp_path, Metrics()) as (processes, duty, causes):
         for _ in range(2):
             with pytest.raises(TransientError, match="label 5, but the model has the classes 0 to 2"):
                 processes.evaluate(duty)
-    assert told[0] is not None
-    assert told[0].startswith("it cannot score updates on its shard: ")
-    assert "label 5, but the model has the classes 0 to 2" in told[0]
-    assert set(told) == {told[0]}, "one cause, so that it is logged once"
+    assert causes[0] is not None
+    assert causes[0].startswith("it cannot score updates on its shard: ")
+    assert "label 5, but the model has the classes 0 to 2" in causes[0]
+    assert set(causes) == {causes[0]}, "one cause, so that it is logged once"
 
 
 def test_data_that_cannot_be_read_again_keeps_no_evaluation_back(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -81,7 +81,7 @@ def build_engine(genesis: Genesis) -> LearningEngine:
 
 @pytest.mark.parametrize(("own", "chosen"), [(0.0, 8.0), (3.0, 3.0)])
 def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: float) -> None:
-    """PRIV-17: whoever creates a chain with --dp-epsilon need not tell each trainer's operator."""
+    """PRIV-17: the author of a chain with --dp-epsilon need not tell each trainer's operator."""
     genesis = state_budget(replace(build_genesis(params=build_private_params()), training='{"epochs":2}'), 8.0)
     context = build_trainer_context(build_engine(genesis), build_settings(dp_epsilon=own))
     assert context.max_updates == count_updates(4.0, chosen, 1e-5)

@@ -1,4 +1,4 @@
-"""A chain whose ledgers keep only its newest blocks: whoever starts late or anew continues from a checkpoint."""
+"""A chain whose ledgers keep only its newest blocks: a node that starts late continues from a checkpoint."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_old_blocks_states_and_records_are_deleted(simulation: ServiceSimulation
 
 @pytest.mark.slow
 def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: ServiceSimulation) -> None:
-    """CHAIN-20: it is needed for the quorum, so the chain goes on only if it works."""
+    """CHAIN-20: it is needed for the quorum, so the chain continues only if it works."""
     simulation.start()
     advance_until_pruned(simulation)
     simulation.pause_at(ROUNDS + 1)  # so that a round is under way
@@ -130,7 +130,9 @@ def test_a_ledger_that_was_stopped_leaves_no_gap(simulation: ServiceSimulation) 
 
 
 @pytest.mark.slow
-def test_nobody_acts_on_a_wrong_offset(simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_validator_does_not_act_on_a_wrong_offset(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """CHAIN-20: the one thing in a checkpoint that nothing proves."""
     simulation.start()
     advance_until_pruned(simulation)
@@ -195,7 +197,7 @@ def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
 
 @pytest.mark.slow
 def test_a_checkpoint_beyond_the_end_of_the_log_is_not_used(simulation: ServiceSimulation) -> None:
-    """A validator that went on would act on a state that nobody else has."""
+    """A validator that continued from it would act on a state that no other node has."""
     simulation.start()
     simulation.advance_to(KEPT)
     checkpoint = simulation.ask()

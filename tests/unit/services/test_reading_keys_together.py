@@ -1,4 +1,4 @@
-"""Validators change their reading keys while the chain goes on; what they have deleted opens nothing any more."""
+"""Validators change their reading keys while the chain continues; what they have deleted opens nothing any more."""
 
 from __future__ import annotations
 
@@ -67,10 +67,10 @@ def test_a_trainer_with_old_keys_for_one_validator_is_named(
     """PRIV-3, PRIV-6: all validators find the fault, also those that can read the update; the others' updates count."""
     liar = simulation.prepared.trainers[0].public_key
 
-    def encrypt(chunks: Sequence[bytes], who: Identity, context: bytes, recipients: Sequence[bytes]) -> object:
-        if who.public_key == liar:
+    def encrypt(chunks: Sequence[bytes], signer: Identity, context: bytes, recipients: Sequence[bytes]) -> object:
+        if signer.public_key == liar:
             recipients = (*recipients[:2], simulation.genesis.validators[2], *recipients[3:])
-        return encrypt_chunks(chunks, who, context, recipients)
+        return encrypt_chunks(chunks, signer, context, recipients)
 
     monkeypatch.setattr(trainer, "encrypt_chunks", encrypt)
     start_with_reading_keys(simulation)
@@ -85,7 +85,7 @@ def test_a_trainer_with_old_keys_for_one_validator_is_named(
 def test_a_validator_that_has_lost_its_keys_reads_again(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """PRIV-7: three of four go on without it, and it votes on updates from later blocks."""
+    """PRIV-7: three of four continue without it, and it votes on updates from later blocks."""
     start_with_reading_keys(simulation)
     simulation.wait_for_height(2)
     simulation.stop_validator(3)

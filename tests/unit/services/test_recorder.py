@@ -1,4 +1,4 @@
-"""Writing certified blocks: in order, after state and model, whatever fails and whoever else writes."""
+"""Writing certified blocks: in order, after state and model, despite failures and other ledgers."""
 
 from __future__ import annotations
 
@@ -86,8 +86,8 @@ class Simulation:
 
     def has_model(self, block: Block) -> bool:
         """Whether a block's model follows from the stores alone."""
-        nobody = SteppedChain()
-        return ModelHistory(self.chain.genesis, self.unwatched, nobody).get(block.header.model) is not None
+        unrelated = SteppedChain()
+        return ModelHistory(self.chain.genesis, self.unwatched, unrelated).get(block.header.model) is not None
 
     def open_pruner(self, log: Topic) -> Pruner:
         """A ledger's pruner, whose own calls never fail."""
@@ -186,7 +186,7 @@ def record_all(simulation: Simulation, seconds: int = 60) -> None:
         assert loop.failure is None
 
 
-def test_blocks_stand_in_their_order_after_their_state_and_model() -> None:
+def test_blocks_are_written_in_order_after_their_state_and_model() -> None:
     simulation = Simulation(LONG)
     record_all(simulation)
     simulation.require_complete()
@@ -296,7 +296,7 @@ def test_a_store_with_room_again_keeps_as_many_steps_as_before() -> None:
     assert len(simulation.steps._values) >= SHORTEST_INTERVAL
 
 
-def test_a_store_that_is_full_of_blocks_says_so_and_goes_on_when_it_has_room(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_store_full_of_blocks_is_reported_and_used_again_when_it_has_room(caplog: pytest.LogCaptureFixture) -> None:
     simulation = Simulation()
     simulation.steps = SmallSteps()
     simulation.steps.room = 0
@@ -312,7 +312,7 @@ def test_a_store_that_is_full_of_blocks_says_so_and_goes_on_when_it_has_room(cap
 
 
 def test_waits_for_the_newest_model_alone() -> None:
-    """Whoever makes the next block builds on it; an older one that nobody holds any more is nobody's base."""
+    """Trainers need it for the next block. An older model that no validator has any more is no update's base."""
     newest = SHORT.blocks[-1].header.model
     simulation = Simulation(missing=frozenset({*HELD.steps, *HELD.vectors} - {INITIAL}))
     with hand_loop() as loop:
@@ -338,7 +338,7 @@ def test_a_restart_writes_nothing_twice_and_forgets_no_model() -> None:
     assert len(simulation.fetched) == fetched
 
 
-def test_a_restart_brings_back_the_head_models_that_was_lost() -> None:
+def test_a_restart_restores_the_newest_model_if_it_was_lost() -> None:
     simulation = Simulation()
     record_all(simulation)
     simulation.models.keep_only(frozenset())
@@ -348,11 +348,14 @@ def test_a_restart_brings_back_the_head_models_that_was_lost() -> None:
 
 
 def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
-    """Redis may forget its last second: going on would leave a gap that nobody ever fills."""
-    simulation, told = Simulation(), []
+    """Redis may forget its last second: continuing would leave a gap forever."""
+    simulation = Simulation()
+    events: list[str] = []
     first, second, third = simulation.chain.blocks
     with hand_loop() as loop:
-        recorder = simulation.build_recorder(loop, simulation.recorded.append, on_behind=lambda: told.append("behind"))
+        recorder = simulation.build_recorder(
+            loop, simulation.recorded.append, on_behind=lambda: events.append("behind")
+        )
         for block in (first, second):
             recorder.add(block, _find_state(block))
         loop.scheduler.run()
@@ -360,7 +363,7 @@ def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
         simulation.blocks._head = second.header.parent
         recorder.add(third, _find_state(third))
         loop.scheduler.advance(RETRY_MS)
-        assert told == ["behind"]
+        assert events == ["behind"]
         assert simulation.recorded == [1, 2]
         for block in (first, second, third):
             recorder.add(block, _find_state(block))
@@ -371,24 +374,28 @@ def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
 @given(st.lists(st.booleans(), max_size=60), st.frozensets(st.integers(1, 80), max_size=30))
 def test_two_ledgers_on_one_store(turns: list[bool], calls: frozenset[int]) -> None:
     """Either may be first at any block, lag behind or meet a store that is away."""
-    simulation, other = Simulation(fail_at=calls), []
+    simulation = Simulation(fail_at=calls)
+    other: list[int] = []
     with hand_loop() as first, hand_loop() as second:
         _, read = build_service(simulation, first)
         recorder = simulation.build_recorder(second, other.append)
         read()
-        blocks: list[tuple[Block, bytes]] = [(block, b"") for block in simulation.chain.blocks]
+
+        blocks = list(simulation.chain.blocks)
         for is_first in turns:
             if is_first:
                 first.scheduler.advance(RETRY_MS)
             elif blocks:
-                block, _ = blocks.pop(0)
+                block = blocks.pop(0)
                 recorder.add(block, _find_state(block))
                 second.scheduler.advance(RETRY_MS)
-        for block, _ in blocks:
+
+        for block in blocks:
             recorder.add(block, _find_state(block))
         for loop in (first, second, first):
             loop.scheduler.advance(100 * RETRY_MS)
         assert first.failure is second.failure is None
+
     simulation.require_complete()
     assert simulation.recorded == other == [1, 2, 3]
 
@@ -407,7 +414,7 @@ def _find_state(block: Block) -> bytes:
 
 
 class LingeringBlocks(MemoryBlocks):
-    """The other ledger is first at every block, between this one's look at the height and its append."""
+    """The other ledger is first at every block, after this one has read the height and before it appends."""
 
     def append(self, block: Block) -> bool:
         super().append(block)
@@ -477,18 +484,18 @@ class _Locked:
 
 def test_says_when_it_has_read_all_that_was_there() -> None:
     simulation = Simulation()
-    told: list[str] = []
+    events: list[str] = []
     with hand_loop() as loop:
-        service, read = build_service(simulation, loop, on_caught_up=lambda: told.append("caught up"))
+        service, read = build_service(simulation, loop, on_caught_up=lambda: events.append("caught up"))
         service._on_ends({0: 1})
-        assert told == []
+        assert events == []
         read()
         service._on_log([])
-    assert told == ["caught up"]
+    assert events == ["caught up"]
     assert simulation.recorded == []
 
 
-def test_a_store_that_is_away_is_asked_no_more_often_the_longer_it_is_away() -> None:
+def test_an_unreachable_store_is_retried_at_a_constant_rate() -> None:
     simulation = Simulation(SHORT, fail_at=frozenset(range(1, 10_000)))
     with hand_loop() as loop:
         service, read = build_service(simulation, loop)

@@ -1,4 +1,4 @@
-"""A validator keeps secrets as long as somebody keeps the updates, and has them on disk before it seals."""
+"""A validator keeps secrets as long as it or Kafka keeps the updates, and has them on disk before it seals."""
 
 from __future__ import annotations
 
@@ -89,4 +89,4 @@ def test_secrets_are_flushed_before_each_seal(tmp_path: Path, monkeypatch: pytes
 
 def test_an_open_chain_needs_no_keys_and_no_secrets(tmp_path: Path) -> None:
     genesis: Genesis = build_genesis()
-    assert open_stores(build_settings(tmp_path, keep_updates=True), genesis)[3] is None
+    assert open_stores(build_settings(tmp_path, keep_updates=True), genesis).reading is None

@@ -48,11 +48,12 @@ def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servi
 
 
 def require_one_chain(simulation: ServiceSimulation, height: int) -> None:
-    """All who run agree with each other and with the log; what the ledger holds is what the log makes."""
-    # The chain goes on meanwhile: whatever somebody has now is in a log that is read later.
+    """Check that all running nodes and the ledger's store agree with the log."""
+    # The chain keeps growing, so the nodes are read first: the log that is read afterwards has all their blocks.
     blocks = simulation.get_blocks()
-    actual = [service._follower.state.head for _, service in simulation.validators.values()]
-    told = [light.state.head.header for light in simulation.followers.values()]
+    actual = [service.state.head for _, service in simulation.validators.values()]
+    trainer_heads = [light.state.head.header for light in simulation.followers.values()]
+
     log = MemoryLog()
     for record in simulation.read_log():
         log.append(record)
@@ -60,15 +61,16 @@ def require_one_chain(simulation: ServiceSimulation, height: int) -> None:
     follower = SharedLog(log, build_initial_state(simulation.genesis))
     follower.subscribe(on_commit=lambda state: heads.update({state.height: state.head}))
     follower.catch_up()
+
     assert len(blocks) >= height
     for block in blocks:
         assert encode(block) == encode(heads[block.height])
         assert simulation.states.get(block.header.state) is not None
     for head in actual:
         assert head.height == 0 or encode(head) == encode(heads[head.height])
-    for header in told:
+    for header in trainer_heads:
         assert header == heads[header.height].header
-    assert any(decision.weight for block in blocks for decision in block.accepted), "nobody's work was used"
+    assert any(decision.weight for block in blocks for decision in block.accepted), "no update was used"
 
 
 @pytest.mark.parametrize("simulation", slow_except(["bsp", "ssp", "bap"], "bsp", "bap"), indirect=True)
@@ -80,14 +82,14 @@ def test_services_make_one_chain(simulation: ServiceSimulation) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("simulation", ["bsp", "bap"], indirect=True)
-def test_the_chain_ends_as_planned_and_goes_on_with_another_plan(
+def test_the_chain_ends_as_planned_and_continues_with_another_plan(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
     simulation.rounds = 2
     simulation.start()
     simulation.wait_for_height(2)
-    wait_until(lambda: caplog.text.count("has the 2 planned blocks") == 4 + 3, "everybody's end of work")
+    wait_until(lambda: caplog.text.count("has the 2 planned blocks") == 4 + 3, "the end of all work")
     for index in range(3):
         simulation.stop_trainers(index)
     topic = simulation.open_topics().updates
@@ -104,7 +106,7 @@ def test_the_chain_ends_as_planned_and_goes_on_with_another_plan(
 
 
 def test_a_validator_that_comes_back_catches_up(simulation: ServiceSimulation) -> None:
-    """Three of four make a quorum: the chain goes on without one, and one that is back is as good as before."""
+    """Three of four make a quorum: the chain continues without one, and one that is back is as good as before."""
     simulation.start()
     simulation.wait_for_height(1)
     simulation.stop_validator(3)
@@ -116,13 +118,13 @@ def test_a_validator_that_comes_back_catches_up(simulation: ServiceSimulation) -
 
 
 @pytest.mark.slow
-def test_a_broker_that_is_away_for_a_while_stops_nobody(
+def test_services_survive_an_outage_of_the_broker(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:
     simulation.start()
     simulation.wait_for_height(1)
     simulation.broker.set_away(True)
-    wait_until(lambda: caplog.text.count("it is away") >= 3 * len(simulation.validators), "everybody's trying in vain")
+    wait_until(lambda: caplog.text.count("it is away") >= 3 * len(simulation.validators), "retries of all validators")
     height = simulation.get_height(0)
     simulation.broker.set_away(False)
     simulation.wait_for_height(height + 2)
@@ -130,7 +132,7 @@ def test_a_broker_that_is_away_for_a_while_stops_nobody(
 
 
 def test_what_strangers_write_changes_nothing(simulation: ServiceSimulation) -> None:
-    """Junk on both topics, chunks of nobody's updates, a forged update and a request that breaks the rules."""
+    """Junk on both topics, chunks of unknown updates, a forged update and a request that breaks the rules."""
     topics = simulation.open_topics()
     stranger = identity("stranger")
     forged = build_payload(trainer=9)
@@ -144,14 +146,16 @@ def test_what_strangers_write_changes_nothing(simulation: ServiceSimulation) -> 
         encode_record(join),
         encode_record(unsigned),
     ]
+
     for record in junk:
         topics.updates.append(b"a", record)
         topics.log.append(b"", record)
     simulation.start()
     simulation.wait_for_height(2)
+
     require_one_chain(simulation, 2)
     for _, service in simulation.validators.values():
-        assert stranger.public_key not in service._follower.state.core.trainers
+        assert stranger.public_key not in service.state.core.trainers
         assert compute_update_id(forged.header) not in service._receiver._begun
     log = simulation.read_log()
     assert log.count(encode_record(unsigned)) == 1, "a request that cannot succeed is not brought into the log"
@@ -203,10 +207,10 @@ class FullDisk(MemorySeals):
 
 @pytest.mark.slow
 def test_a_failing_store_ends_the_service_that_has_it(simulation: ServiceSimulation) -> None:
-    """ROUND-15: what could not be kept is not published, and three of four go on."""
+    """ROUND-15: what could not be kept is not published, and three of four continue."""
     simulation.validator_seals[3] = FullDisk()
     simulation.start()
-    thread, service = simulation.validators.pop(3)
+    thread, _ = simulation.validators.pop(3)
     wait_until(lambda: "the disk is full" in str(thread.error), "the validator's end")
     simulation.wait_for_height(2)
     require_one_chain(simulation, 2)
@@ -214,14 +218,15 @@ def test_a_failing_store_ends_the_service_that_has_it(simulation: ServiceSimulat
     key = simulation.prepared.validators[3].public_key
     assert sealed
     assert all(seal.validator != key for seal in sealed)
-    service.stop()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keeps", [True, False])
-def test_a_validator_that_comes_back_drops_what_was_settled_before(simulation: ServiceSimulation, keeps: bool) -> None:
+@pytest.mark.parametrize("keep_payloads", [True, False])
+def test_a_validator_that_comes_back_drops_what_was_settled_before(
+    simulation: ServiceSimulation, keep_payloads: bool
+) -> None:
     """ROUND-3: an update on too old a base is never voted on; unless all are kept, each restart would leave some."""
-    simulation.keep_payloads = keeps
+    simulation.keep_payloads = keep_payloads
     settled = build_payload(trainer=9)
     update = compute_update_id(settled.header)
     simulation.start()
@@ -231,5 +236,5 @@ def test_a_validator_that_comes_back_drops_what_was_settled_before(simulation: S
     simulation.start_validator(3)
     height = simulation.blocks.height
     simulation.wait_for_height(height + 2)
-    wait_until(lambda: simulation.validators[3][1]._has_checked_payloads, "its look at what it held")
-    assert (simulation.validator_payloads[3].get(update) is not None) == keeps
+    wait_until(lambda: simulation.validators[3][1]._has_checked_payloads, "the check of its stored payloads")
+    assert (simulation.validator_payloads[3].get(update) is not None) == keep_payloads

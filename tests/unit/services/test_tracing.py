@@ -36,43 +36,47 @@ QUORUM = 3
 
 
 @pytest.fixture
-def kept() -> KeptSpans:
+def collector() -> KeptSpans:
     return KeptSpans()
 
 
 @pytest.fixture
-def simulation(tmp_path: Path, kept: KeptSpans) -> Iterator[ServiceSimulation]:
+def simulation(tmp_path: Path, collector: KeptSpans) -> Iterator[ServiceSimulation]:
     params = build_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
         make_settings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )
-    made.tracer = kept.tracer
+    made.tracer = collector.tracer
     yield made
     made.stop()
 
 
 @pytest.mark.slow
-def test_an_update_has_one_trace_from_its_training_to_its_block(simulation: ServiceSimulation, kept: KeptSpans) -> None:
+def test_an_update_has_one_trace_from_its_training_to_its_block(
+    simulation: ServiceSimulation, collector: KeptSpans
+) -> None:
     simulation.start()
     simulation.wait_for_height(ROUNDS)
     block = next(block for block in simulation.get_blocks() if block.accepted and block.height > 1)
     update = block.accepted[0].update.hex()
     simulation.stop()
-    actual = select_update(kept.list_spans(), update)
+
+    actual = select_update(collector.list_spans(), update)
     own = [span for span in actual if span.attributes.get("update") == update]
     assert len({span.trace_id for span in own}) == 1
     names = [span.name for span in own]
     assert (names.count("train"), names.count("publish")) == (1, 1)
     assert min(names.count(name) for name in ("receive", "score", "vote")) >= QUORUM
     assert is_connected(actual)
+
     records = [span for span in actual if span.name == "record" and span.attributes["height"] == block.height]
     assert len(records) == 1
     assert own[0].trace_id in records[0].links
     assert records[0].parent_id in {span.span_id for span in actual if span.name == "seal"}
-    parents = {span.span_id: span.name for span in actual}
-    assert {parents.get(span.parent_id, "") for span in actual if span.name in ("receive", "score", "vote")} == {
-        "publish"
-    }
+
+    names_by_id = {span.span_id: span.name for span in actual}
+    of_validators = [span for span in actual if span.name in ("receive", "score", "vote")]
+    assert {names_by_id.get(span.parent_id, "") for span in of_validators} == {"publish"}
     assert find_orphans(actual) == []
 
 
@@ -106,8 +110,8 @@ def build_seal(height: int = 2) -> bytes:
     return encode_record(Seal(digest("chain"), digest("v"), height, digest("head")))
 
 
-def test_a_vote_says_of_each_update_where_it_belongs(kept: KeptSpans) -> None:
-    topic, traces = Acknowledging(), ValidatorTraces(kept.tracer)
+def test_a_vote_says_of_each_update_where_it_belongs(collector: KeptSpans) -> None:
+    topic, traces = Acknowledging(), ValidatorTraces(collector.tracer)
     traces.on_begun(UPDATE.update_id, Entry(0, 0, b"", (TRACE,)))
     outbox = Outbox(topic)  # type: ignore[arg-type]  # all of a topic that is asked for
     log, record = TracedLog(outbox, traces, lambda: CHAIN.state), build_votes(UPDATE, CHAIN.update(1))
@@ -118,26 +122,26 @@ def test_a_vote_says_of_each_update_where_it_belongs(kept: KeptSpans) -> None:
     (value, (first, second)), other = topic.appended
     assert (value, other) == (record, (timeout, ())), "not a byte of a record is another one"
     assert get_trace_id(first) == get_trace_id(TRACE) != get_trace_id(second)
-    spans = {span.span_id: span for span in kept.list_spans() if span.name == "vote"}
+    spans = {span.span_id: span for span in collector.list_spans() if span.name == "vote"}
     assert spans[get_span_id(first)].parent_id == get_span_id(TRACE)
     assert spans[get_span_id(first)].attributes == {"update": UPDATE.update_id.hex(), "score": 5, "fault": "none"}
 
 
-def test_a_record_that_is_not_taken_says_so_in_its_span(kept: KeptSpans) -> None:
+def test_a_record_that_is_not_taken_says_so_in_its_span(collector: KeptSpans) -> None:
     topic = Acknowledging(TransientError("away", 1.0))
     outbox = Outbox(topic)  # type: ignore[arg-type]
-    answer = TracedLog(outbox, ValidatorTraces(kept.tracer), lambda: CHAIN.state).append(b"", build_seal())
+    answer = TracedLog(outbox, ValidatorTraces(collector.tracer), lambda: CHAIN.state).append(b"", build_seal())
     assert isinstance(answer.exception(10), TransientError)
     outbox.stop(PATIENCE_S)
-    (span,) = kept.list_spans()
+    (span,) = collector.list_spans()
     assert (span.name, span.attributes) == ("seal", {"height": 2, "error": "TransientError"})
 
 
-def test_an_update_without_a_header_has_a_trace_of_the_validators_own(kept: KeptSpans) -> None:
-    traces = ValidatorTraces(kept.tracer)
+def test_an_update_without_a_header_has_a_trace_of_the_validators_own(collector: KeptSpans) -> None:
+    traces = ValidatorTraces(collector.tracer)
     traces.on_begun(digest("a"), Entry(0, 0, b""))
     traces.on_received(digest("a"), 7)
-    (span,) = kept.list_spans()
+    (span,) = collector.list_spans()
     assert (span.parent_id, span.trace_id) == ("", get_trace_id(traces.updates.get(digest("a"))))
 
 
@@ -156,11 +160,11 @@ noise = st.builds(
 
 
 @given(st.lists(noise, max_size=5))
-def test_a_ledger_looks_at_any_record_and_any_header(entries: list[Entry]) -> None:
+def test_a_ledger_takes_any_record_and_any_header(entries: list[Entry]) -> None:
     LedgerTraces(KeptSpans().tracer).take(entries)
 
 
-def test_the_first_place_that_is_heard_counts_and_a_flood_takes_no_room() -> None:
+def test_the_first_trace_of_a_key_counts_and_a_flood_takes_no_room() -> None:
     known: KnownTraces = KnownTraces()
     known.note(0, "")
     known.note(0, TRACE)
@@ -173,21 +177,21 @@ def test_the_first_place_that_is_heard_counts_and_a_flood_takes_no_room() -> Non
     assert len(known._traces) == MAX_KNOWN
 
 
-def test_updates_that_never_become_whole_take_no_room(kept: KeptSpans) -> None:
-    traces = ValidatorTraces(kept.tracer)
+def test_updates_that_never_become_whole_take_no_room(collector: KeptSpans) -> None:
+    traces = ValidatorTraces(collector.tracer)
     for number in range(MAX_KNOWN + 5):
         traces.on_begun(number.to_bytes(32, "big"), Entry(0, 0, b"", (TRACE,)))
     assert len(traces._receiving) == MAX_KNOWN
 
 
-def test_a_span_says_what_was_raised_and_what_is_done_inside_belongs_to_it(kept: KeptSpans) -> None:
+def test_a_span_says_what_was_raised_and_what_is_done_inside_belongs_to_it(collector: KeptSpans) -> None:
     def fail(trace: str) -> None:
         assert get_current_trace() == trace
         raise TransientError("away", 1.0)
 
-    with pytest.raises(TransientError), spanning(kept.tracer.start("record")) as span:
+    with pytest.raises(TransientError), spanning(collector.tracer.start("record")) as span:
         fail(span.trace)
-    assert kept.list_spans()[0].attributes == {"error": "TransientError"}
+    assert collector.list_spans()[0].attributes == {"error": "TransientError"}
     assert get_current_trace() == ""
 
 

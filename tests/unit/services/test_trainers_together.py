@@ -66,7 +66,7 @@ def list_headers(simulation: ServiceSimulation) -> list[UpdateHeader]:
 
 
 def require_no_conflict(simulation: ServiceSimulation) -> None:
-    """ROUND-2: nobody signed two headers of one identity, and no block convicts anybody."""
+    """ROUND-2: no trainer signed two headers of one identity, and no block has evidence."""
     signed: dict[tuple[bytes, int, int], UpdateHeader] = {}
     for header in list_headers(simulation):
         assert signed.setdefault((header.trainer, header.base_height, header.k), header) == header
@@ -121,7 +121,7 @@ def restart_trainers(simulation: ServiceSimulation, indices: tuple[int, ...], *,
     "simulation", [("bsp", ENDLESS_MS), pytest.param(("bap", ENDLESS_MS), marks=pytest.mark.slow)], indirect=True
 )
 @pytest.mark.parametrize("has_volume", [True, False])
-def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation, has_volume: bool) -> None:
+def test_restarted_trainers_continue_and_sign_nothing_twice(simulation: ServiceSimulation, has_volume: bool) -> None:
     """The round waits for a third trainer, so what the two signed last is still the head's when they are back."""
     two = TRAINERS[:2]
     simulation.start_trainers(two)
@@ -157,7 +157,9 @@ def test_a_trainer_that_ends_while_it_stores_an_update_still_delivers_one_in_tha
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_volume", [True, False])
-def test_a_wiped_ledger_makes_nobody_sign_an_old_base_again(simulation: ServiceSimulation, has_volume: bool) -> None:
+def test_a_wiped_ledger_makes_no_trainer_sign_an_old_base_again(
+    simulation: ServiceSimulation, has_volume: bool
+) -> None:
     """The trainers come back before the ledger does: they are shown height 0."""
     simulation.start_trainers(TRAINERS)
     simulation.wait_for_height(2)
@@ -220,7 +222,7 @@ def test_trainers_end_although_kafka_never_answers(
 
 
 @pytest.mark.slow
-def test_trainers_that_are_told_to_end_before_kafka_comes_end(
+def test_trainers_can_be_stopped_while_they_wait_for_kafka(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:
     ended: list[bool] = []

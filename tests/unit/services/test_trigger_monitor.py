@@ -38,24 +38,27 @@ def header(height, model):
     return SimpleNamespace(height=height, model=model)
 
 
-def test_a_backdoor_is_told_once_and_until_it_is_gone(tmp_path, caplog):
+def test_a_backdoor_is_reported_once_and_until_it_is_gone(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     directory = tmp_path / "nodes" / "validator-1"
     directory.mkdir(parents=True)
-    scheduler, gauges = HandScheduler(), Gauges()
+    scheduler = HandScheduler()
+    gauges = Gauges()
     monitor = TriggerMonitor(
         lambda share: [TriggerResult("idle", 0, 0, 0), TriggerResult("corner", 3, 0, share)],
         scheduler,
         gauges,
         directory / BACKDOORS_FILE_NAME,
     )
+
     findings = []
     for height, share in enumerate((0.1, 0.5, 0.9, 0.1), 1):
         monitor.on_block(header(height, share))
         scheduler.run()
         findings.append([(item.level, item.check, item.message[:38]) for item in check_health_issues(tmp_path)])
-    told = [[("problem", "validator-1", f"Block {height}: The model may have a backdoor")] for height in (2, 3)]
-    assert findings == [[], *told, []]
+
+    reported = [[("problem", "validator-1", f"Block {height}: The model may have a backdoor")] for height in (2, 3)]
+    assert findings == [[], *reported, []]
     assert [(record.levelname, record.getMessage()[:7]) for record in caplog.records] == [
         ("ERROR", "Block 2"),
         ("INFO", "Block 4"),
