@@ -60,30 +60,34 @@ class Attendance:
     def list_notices(self) -> list[Notice]:
         """Return one notice for each absent trainer."""
         opening = f"Only {self.taking_part} of {len(self.trainers)} trainers take part: {{}} is absent"
-        return [
-            Notice("absent", item.cause, (item.trainer,), f"{opening}, with {item.describe()}. {CAUSES[item.cause]}.")
-            for item in self.absences
-        ]
+        notices = []
+        for absence in self.absences:
+            sentences = f"{opening}, with {absence.describe()}. {CAUSES[absence.cause]}."
+            notices.append(Notice("absent", absence.cause, (absence.trainer,), sentences))
+        return notices
 
 
 def compute_attendance(params: ChainParams, core: CoreState) -> Attendance:
     """Return which trainers take part in this state."""
-    absences = [
-        Absence(key, cause, entry.last_decided_height)
-        for key, entry in sorted(core.trainers.items())
-        if (cause := _find_cause(params, entry, core.height)) is not None
-    ]
+    absences = []
+    for key, entry in sorted(core.trainers.items()):
+        cause = _find_cause(params, entry, core.height)
+        if cause is not None:
+            absences.append(Absence(key, cause, entry.last_decided_height))
     return Attendance(tuple(sorted(core.trainers)), tuple(absences))
 
 
 def _find_cause(params: ChainParams, entry: TrainerEntry, height: int) -> str | None:
+    """Return the key of ``CAUSES`` that explains why a trainer is absent, or None if it takes part."""
     quiet_rounds = height - (entry.last_decided_height or entry.admitted_height)
     if quiet_rounds <= 0:
         return None
+
     if is_finished(params, entry.status):
         return "finished"
     if entry.status is not Status.PRESENT:
         return entry.status.name.lower() if entry.status.has_left else "deadline"
+
     # A round that needs only a majority has no deadline to miss. ``missed`` alone would also count faulty updates.
     return "unknown" if min(entry.missed, quiet_rounds) >= params.sync.liveness_rounds else None
 
@@ -91,12 +95,15 @@ def _find_cause(params: ChainParams, entry: TrainerEntry, height: int) -> str | 
 def read_attendance(reader: ChainReader, height: int) -> Attendance:
     """Return which trainers take part at a stored block. If its state is not stored, this may replay the log.
 
-    **Raises** FlobcError if the block is invalid, or if its state is neither stored nor follows from the log.
+    Raises:
+        FlobcError: If the block is invalid, or if its state is neither stored nor follows from the log.
     """
     if not height:
         return Attendance(reader.genesis.trainers)
+
     block = reader.require_block(height)
     reader.light_client.require_certified(block.header, block.certificate)
+
     stored = reader.state(block.header.state)
     if stored is None and _has_all_trainers(reader, block):
         return Attendance(reader.genesis.trainers)

@@ -59,7 +59,10 @@ def list_advice(notices: Sequence[Notice], annotations: Annotations) -> list[Adv
 
 
 def _join_names(names: Iterable[str]) -> str:
+    """Return sorted names as ``a, b and c``. Those beyond ``MAX_SHOWN`` are only counted."""
     listed = sorted(names)
     if len(listed) > MAX_SHOWN:
         listed[MAX_SHOWN:] = [f"{len(listed) - MAX_SHOWN} more"]
-    return " and ".join(filter(None, (", ".join(listed[:-1]), *listed[-1:])))
+    if len(listed) < 2:
+        return "".join(listed)
+    return f"{', '.join(listed[:-1])} and {listed[-1]}"

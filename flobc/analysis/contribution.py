@@ -9,13 +9,12 @@ validator is either trimmed or near the honest ones. Its uncertainty is the stan
 
 The input is only certified blocks, so anyone can recompute the statement without a key. It has no effect on the chain.
 
-**Source**: `flobc docs contribution` has the formulas, the measurements, and what can game the statement.
+`flobc docs contribution` has the formulas, the measurements, and what can game the statement.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import itertools
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -35,9 +34,13 @@ Floats = npt.NDArray[np.float64]
 
 @dataclass(frozen=True)
 class Account:
-    """The sums of one trainer over some blocks of the configuration that block ``configured_at`` made.
+    """The sums of one trainer over some blocks of one configuration.
 
-    ``values`` has each validator's estimate. **Shapes**: (validators,).
+    Attributes:
+        values: Each validator's estimate of the contribution, in the unit of the task's loss. Shape (validators,).
+        updates: The number of the trainer's updates that these blocks decide.
+        used: The number of those with a share in a model.
+        configured_at: The height of the block that made the configuration.
     """
 
     values: Floats
@@ -48,17 +51,25 @@ class Account:
 
 def add_accounts(accounts: Sequence[Account]) -> Account:
     """Return the sum of one or more accounts of one configuration."""
-    values = np.sum([item.values for item in accounts], axis=0)
-    updates = sum(item.updates for item in accounts)
-    return Account(values, updates, sum(item.used for item in accounts), accounts[0].configured_at)
+    return Account(
+        values=np.sum([account.values for account in accounts], axis=0),
+        updates=sum(account.updates for account in accounts),
+        used=sum(account.used for account in accounts),
+        configured_at=accounts[0].configured_at,
+    )
 
 
 @dataclass(frozen=True)
 class Contribution:
     """One trainer's line of a statement.
 
-    ``value`` and its standard ``error`` have the unit of the task's loss. With one validator, ``error`` is None.
-    ``used`` counts the updates with a share in a model.
+    Attributes:
+        rank: Its place in the statement; 1 is the highest contribution.
+        trainer: Its public key.
+        value: Its part of the fall of the loss, in the unit of the task's loss.
+        error: The standard error of ``value``, or None if the chain has only one validator.
+        updates: The number of its decided updates.
+        used: The number of those with a share in a model.
     """
 
     rank: int
@@ -102,16 +113,20 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     values = np.zeros((len(block.header.validators), len(decisions)))
     if block.body.passes and block.body.scored and block.header.model_step is not None:
         values[:, block.body.scored] = _estimate_values(block)
-    return [
-        (item.trainer, Account(values[:, index], 1, int(item.share > 0), block.header.configured_at))
-        for index, item in enumerate(decisions)
-    ]
+
+    configured_at = block.header.configured_at
+    accounts = []
+    for index, decision in enumerate(decisions):
+        account = Account(values[:, index], updates=1, used=int(decision.share > 0), configured_at=configured_at)
+        accounts.append((decision.trainer, account))
+    return accounts
 
 
 def _estimate_values(block: Block) -> Floats:
-    """Return each validator's estimate for each scored update. **Shapes**: (validators, updates)."""
+    """Return each validator's estimate for each scored update, with the shape (validators, updates)."""
     body = block.body
     lengths = np.array([float(body.decisions[index].share * body.headers[index].norm) for index in body.scored])
+
     estimates = {}
     for key, measured in body.passes[-1].measurements.items():
         parent, model = read_losses((measured.parent, measured.model))
@@ -124,9 +139,8 @@ def _estimate_values(block: Block) -> Floats:
 
 def _fill_absent(validators: Sequence[bytes], rows: Mapping[bytes, Floats]) -> Floats:
     """Return the rows in the order of ``validators``. A validator without a row gets the median of the others."""
-    absent = [key for key in validators if key not in rows]
-    filled = {**rows, **dict.fromkeys(absent, np.median(list(rows.values()), axis=0))} if absent else rows
-    return np.stack([filled[key] for key in validators])
+    median = np.median(list(rows.values()), axis=0)
+    return np.stack([rows.get(key, median) for key in validators])
 
 
 def read_losses(bits: Sequence[int]) -> Floats:
@@ -149,9 +163,12 @@ class ContributionTotals:
         groups: dict[tuple[bytes, int], list[Account]] = defaultdict(list)
         for trainer, account in accounts:
             groups[trainer, account.configured_at].append(account)
+
         for (trainer, configured_at), group in groups.items():
-            own = self._accounts.setdefault(trainer, {})
-            own[configured_at] = add_accounts([own[configured_at], *group] if configured_at in own else group)
+            by_configuration = self._accounts.setdefault(trainer, {})
+            if configured_at in by_configuration:
+                group.insert(0, by_configuration[configured_at])
+            by_configuration[configured_at] = add_accounts(group)
 
     def rank(self) -> tuple[Contribution, ...]:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""
@@ -160,10 +177,25 @@ class ContributionTotals:
         return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(ranked, 1))
 
     def build_statement(self, first: int, last: int, missing: Iterable[int] = ()) -> Statement:
-        """Return the statement for the added blocks. ``missing`` are the heights that were not added, in order."""
-        runs = itertools.groupby(enumerate(missing), lambda pair: pair[1] - pair[0])
-        spans = tuple((run[0][1], run[-1][1]) for run in (list(pairs) for _, pairs in runs))
-        return Statement(get_chain_id(self._genesis), first, last, spans, self.rank())
+        """Return the statement for the added blocks.
+
+        Args:
+            first: The height of the first block that the statement covers.
+            last: The height of the last one.
+            missing: The heights between them that were not added, in ascending order.
+        """
+        return Statement(get_chain_id(self._genesis), first, last, _find_spans(missing), self.rank())
+
+
+def _find_spans(heights: Iterable[int]) -> tuple[tuple[int, int], ...]:
+    """Return the first and last height of each run of consecutive heights."""
+    spans: list[tuple[int, int]] = []
+    for height in heights:
+        if spans and spans[-1][1] == height - 1:
+            spans[-1] = (spans[-1][0], height)
+        else:
+            spans.append((height, height))
+    return tuple(spans)
 
 
 def _sum_configurations(trainer: bytes, accounts: Sequence[Account]) -> Contribution:
@@ -183,13 +215,14 @@ def _sum_configurations(trainer: bytes, accounts: Sequence[Account]) -> Contribu
 def _trim(values: Floats, faulty: int) -> tuple[float, float | None]:
     """Return the mean without the ``faulty`` lowest and highest values, and its standard error.
 
-    **Source**: Tukey and McLaughlin, Sankhya A 25, 1963.
+    The error follows from the winsorised variance, as in Tukey and McLaughlin, Sankhya A 25, 1963.
     """
     ordered = sorted(values.tolist())
     kept = ordered[faulty : len(ordered) - faulty]
     mean = math.fsum(kept) / len(kept)
     if len(kept) < 2:
         return mean, None
+
     winsorised = [kept[0]] * faulty + kept + [kept[-1]] * faulty
     centre = math.fsum(winsorised) / len(winsorised)
     return mean, math.sqrt(math.fsum((value - centre) ** 2 for value in winsorised) / (len(kept) * (len(kept) - 1)))

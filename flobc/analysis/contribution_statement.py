@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from flobc.analysis.contribution import Contribution, ContributionTotals, Statement, estimate_block, find_obstacle
+from flobc.analysis.site_table import has_body
 from flobc.chain.readers import ChainReader
 from flobc.errors import UsageError
-from flobc.protocol.blocks import EMPTY_BODY
 from flobc.protocol.roles.light_client import require_certified
 from flobc.text.formatting import build_table
 
@@ -24,26 +24,37 @@ _MAX_DRAWN = 20
 def read_statement(
     reader: ChainReader, first: int = 1, last: int | None = None, progress: Callable[[int, int], None] | None = None
 ) -> Statement:
-    """Return the statement for the blocks ``first`` to ``last`` (default: the newest), and verify each of them.
+    """Return the statement for a range of blocks, and verify each of them.
 
-    **Raises** UsageError if the chain has no joint scoring, VerificationError if a block is not certified or its body
-    was changed, and DataError if a block is damaged. Blocks that are not stored are named in the statement.
+    Args:
+        reader: The chain. Blocks that it lacks, or whose bodies are pruned, are named in the statement.
+        first: The height of the first block.
+        last: The height of the last block; by default the newest.
+        progress: Called after each block with the number of blocks read, and their total.
+
+    Raises:
+        UsageError: If the chain has no joint scoring, or hides its updates.
+        VerificationError: If a block is not certified, or its body was changed.
+        DataError: If a block is damaged.
     """
     obstacle = find_obstacle(reader.find_configuration().params)
     if obstacle is not None:
         raise UsageError(obstacle)
-    last = reader.height if last is None else last
-    tally = ContributionTotals(reader.genesis)
+    if last is None:
+        last = reader.height
+
+    totals = ContributionTotals(reader.genesis)
     missing = list(range(first, min(reader.first, last + 1)))
     for height in range(max(first, reader.first), last + 1):
         block = reader.block(height)
-        if block is None or (block.header.num_decisions and block.body == EMPTY_BODY):
+        if block is None or not has_body(block):
             missing.append(height)
         else:
-            tally.add(estimate_block(require_certified(reader.light_client, block, height)))
+            totals.add(estimate_block(require_certified(reader.light_client, block, height)))
         if progress is not None:
             progress(height - first + 1, last - first + 1)
-    return tally.build_statement(first, last, missing)
+
+    return totals.build_statement(first, last, missing)
 
 
 def describe_statement(statement: Statement) -> dict[str, object]:
@@ -59,8 +70,14 @@ def describe_statement(statement: Statement) -> dict[str, object]:
 
 def describe_contribution(item: Contribution) -> dict[str, object]:
     """Return one line of a statement as JSON data."""
-    counts = {"updates": item.updates, "used": item.used}
-    return {"rank": item.rank, "key": item.trainer.hex(), "contribution": item.value, "error": item.error, **counts}
+    return {
+        "rank": item.rank,
+        "key": item.trainer.hex(),
+        "contribution": item.value,
+        "error": item.error,
+        "updates": item.updates,
+        "used": item.used,
+    }
 
 
 def describe_range(statement: Statement) -> str:
@@ -79,30 +96,40 @@ def describe_range(statement: Statement) -> str:
 def _name_blocks(spans: Sequence[tuple[int, int]]) -> str:
     names = [str(first) if first == last else f"{first} to {last}" for first, last in spans[:_MAX_SPANS]]
     more = f" and more up to {spans[-1][1]}" if len(spans) > _MAX_SPANS else ""
-    return f"block{'' if spans[0][0] == spans[-1][1] else 's'} {', '.join(names)}{more}"
+    noun = "block" if spans[0][0] == spans[-1][1] else "blocks"
+    return f"{noun} {', '.join(names)}{more}"
 
 
 def choose_extremes(contributions: Sequence[Contribution]) -> list[Contribution]:
-    """Return the contributions for a picture. If there are too many, return the highest and the lowest."""
+    """Return the contributions for a plot. If there are too many, return the highest and the lowest."""
+    if len(contributions) <= _MAX_DRAWN:
+        return list(contributions)
     half = _MAX_DRAWN // 2
-    return list(contributions) if len(contributions) <= _MAX_DRAWN else [*contributions[:half], *contributions[-half:]]
+    return [*contributions[:half], *contributions[-half:]]
 
 
 def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     """Return a trainer's cells in a table whose columns are ``TITLES``."""
     error = "-" if item.error is None else f"{item.error:.2g}"
-    counts = (item.updates, item.used)
-    return str(item.rank), name, f"{item.value:.4g}", error, *map(str, counts)
+    return str(item.rank), name, f"{item.value:.4g}", error, str(item.updates), str(item.used)
 
 
 def build_card_section(reader: ChainReader, height: int, names: Mapping[bytes, str]) -> str:
-    """Return the section of a model card, in Markdown, about the blocks up to ``height``.
+    """Return the section of a model card about contributions, in Markdown. Without a statement, it says why.
 
-    **Raises** like ``read_statement``, but not for a chain without joint scoring.
+    Args:
+        reader: The model's chain.
+        height: The model's height, which is the last block that counts.
+        names: The trainers' names by public key. A trainer without one is shown by its key.
+
+    Raises:
+        VerificationError: If a block is not certified, or its body was changed.
+        DataError: If a block is damaged.
     """
     obstacle = find_obstacle(reader.find_configuration().params)
     if obstacle is not None:
         return f"## Contributions\n\n{obstacle}\n"
+
     statement = read_statement(reader, last=height)
     lines = ["## Contributions", "", describe_range(statement)]
     if statement.contributions:

@@ -8,7 +8,7 @@
 
 In doubt, the answer is no. Convergence is no fault, so it is not a notice. It has no effect on the chain.
 
-**Source**: `flobc docs notices` has the measurements behind the numbers.
+`flobc docs notices` has the measurements behind the numbers.
 """
 
 from __future__ import annotations
@@ -67,7 +67,8 @@ def read_progress(block: Block, losses: Sequence[float]) -> Progress | None:
         return None
     scores = [block.body.decisions[index].score / SCORE_ONE for index in block.body.scored]
     score = median_high(scores) if scores else None
-    return Progress(block.header.configured_at, median_high(losses), score, block.header.backstop > Backstop.PLAIN_STEP)
+    has_backstop = block.header.backstop > Backstop.PLAIN_STEP
+    return Progress(block.header.configured_at, median_high(losses), score, has_backstop)
 
 
 def has_converged(recent: Sequence[Progress | None]) -> bool:

@@ -33,9 +33,9 @@ class DataCoverage:
         'every shard has a trainer; 3 trainers share 2 shards'
         """
         if self.unused:
-            size = (
-                "" if self.unused_share is None else f", with {100 * self.unused_share:.3g} % of the training examples,"
-            )
+            size = ""
+            if self.unused_share is not None:
+                size = f", with {100 * self.unused_share:.3g} % of the training examples,"
             verb = "has" if self.unused == 1 else "have"
             return f"{self.unused} of {show_count(self.shards, 'shard')}{size} {verb} no trainer"
         if self.trainers > self.shards:

@@ -17,20 +17,29 @@ from flobc.protocol.joint_scoring import read_loss
 
 
 def choose_height(reader: ChainReader) -> int:
-    """Return the height of the model to deliver. **Raises** VerificationError, DataError if a block is missing."""
+    """Return the height of the model to deliver.
+
+    Raises:
+        VerificationError: If a block is not certified.
+        DataError: If a block is missing.
+    """
     last = reader.height
     try:
         best = find_best(reader).height
     except DataError:  # no validator has measured a model
         return last
-    after_best, final = (read_certified_block(reader, height).body for height in (best + 1, last))
+
+    # A block measures its parent's model, so the losses of the best model are in the block after it.
+    after_best = read_certified_block(reader, best + 1).body
+    final = read_certified_block(reader, last).body
     if not (after_best.passes and final.passes):
         return last if best + 1 == last else best  # the loss was still falling
-    before = after_best.passes[-1].measurements
-    has_step = any(item.share for item in final.decisions)
-    rise = fsum(
-        read_loss(own.model if has_step else own.parent) - read_loss(before[key].parent)
-        for key, own in final.passes[-1].measurements.items()
-        if key in before
-    )
-    return last if rise < 0 else best
+
+    of_best = after_best.passes[-1].measurements
+    has_step = any(decision.share for decision in final.decisions)
+    rises = []
+    for validator, measurement in final.passes[-1].measurements.items():
+        if validator in of_best:
+            last_loss = read_loss(measurement.model if has_step else measurement.parent)
+            rises.append(last_loss - read_loss(of_best[validator].parent))
+    return last if fsum(rises) < 0 else best

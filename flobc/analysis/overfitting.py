@@ -31,9 +31,11 @@ def read_losses(block: Block) -> Losses | None:
     if block.header.loss is None:
         return None
     median = block.header.loss / SCORE_ONE
+
     measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
     if not measured:
         return Losses(block.height - 1, median, median, None)
+
     mean = statistics.fmean(read_loss(own.parent) for own in measured) / 2**LOSS_UNIT_BITS
     constant = statistics.fmean(read_loss(own.constant) for own in measured) / 2**LOSS_UNIT_BITS
     return Losses(block.height - 1, median, mean, constant or None)
@@ -62,6 +64,7 @@ def list_overfitting_advice(blocks: Sequence[Block], best_height: int) -> list[s
     child = next((block for block in blocks if block.height == best_height + 1), None)
     if child is None or not best_height:  # a model that never improved has another problem than overfitting
         return []
+
     first, best, last = map(read_losses, (blocks[0], child, blocks[-1]))
     if first is None or best is None or last is None or not _is_clear_rise(first, best, last):
         return []

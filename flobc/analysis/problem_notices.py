@@ -6,7 +6,7 @@ causes no notice, and a notice ends by itself. Logs, metrics, commands, the Pyth
 module, so they say the same. Notices have no effect on the chain. Absent trainers are in no block, so ``absences.py``
 finds their notices in the state. If a chain has sites, the findings of ``site_table.py`` become notices too.
 
-**Source**: `flobc docs notices` has the thresholds and the measurements behind them.
+`flobc docs notices` has the thresholds and the measurements behind them.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ import json
 import re
 import shlex
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from statistics import median_high, median_low
-from typing import Any, Literal, get_args
+from typing import Any, Literal, NamedTuple, get_args
 
 from flobc.analysis import convergence
 from flobc.analysis.convergence import Progress, has_converged, read_progress
@@ -65,7 +65,7 @@ _LONG_UPDATE = 1.6
 _OPPOSED_ROUNDS = 4
 """In tuning, this named the attackers in 31 of 33 spoiled fine-tunings, and 5 in 27. No honest trainer reached it."""
 _STEADY_ROUNDS = 3
-"""Fewer losses show no convergence, so an attack in the last two rounds would not be told."""
+"""Fewer losses show no convergence, so an attack in the last two rounds would not be reported."""
 
 _CHECK = "Check this site's codes, units and labels."
 _SITE_DATA = {
@@ -118,16 +118,22 @@ _PLAN_ADVICE = {
 
 @dataclass(frozen=True)
 class BlockSymptoms:
-    """The findings of one block.
+    """The findings of one block. Trainers are given by their public keys.
 
-    ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
-    with a usual share. ``opposed``: the trainers with a negative score. ``is_scored``: whether validators assessed the
-    block. ``has_backstop``: whether the step was shortened. ``large_claims``: the claimed numbers of examples that are
-    far above what counts. ``losses``: those of the parent's model. ``masked_stall``: the cause for which a round with
-    secure aggregation left the model as it was. ``has_learnt``: false if most validators measured that the parent's
-    model is not clearly better than a constant answer. ``slowing``: the trainers that worked against the others while
-    the model was poor, with the number of rounds as which this one counts.
-    ``progress``: the input of ``has_converged``.
+    Attributes:
+        height: The block's height.
+        is_scored: Whether validators assessed the block's updates.
+        has_backstop: Whether the backstop shortened or cancelled the step.
+        left_out: The cause for each trainer without a share.
+        small: The cause for each trainer with a small share.
+        served: The trainers with a usual share.
+        opposed: The trainers with a negative score.
+        large_claims: The claimed numbers of examples that are far above what counts.
+        losses: The validators' losses of the parent's model, if the block states them.
+        masked_stall: The cause for which a round with secure aggregation left the model as it was.
+        has_learnt: False if most validators found the parent's model not clearly better than a constant answer.
+        slowing: The trainers that worked against the others while the model was poor, and how often this round counts.
+        progress: The input of ``has_converged``.
     """
 
     height: int
@@ -147,10 +153,14 @@ class BlockSymptoms:
 
 @dataclass(frozen=True)
 class Notice:
-    """Something that keeps happening. ``parties`` are the trainers that it is about.
+    """Something that keeps happening, and needs a person's attention.
 
-    ``cause`` is one word for programs. ``sentences`` is the text for people, with ``{}`` for the parties' names. A
-    second ``{}`` stands for them as the value of an option.
+    Attributes:
+        kind: Its group, by which metrics and alerts count it.
+        cause: One word for programs.
+        parties: The public keys of the trainers that it is about; none if it is about the whole chain.
+        sentences: The text for people, with ``{}`` for the parties' names. A second ``{}`` stands for them as the
+            value of an option.
     """
 
     kind: Kind
@@ -170,86 +180,105 @@ class Notice:
     def describe(self, annotations: Annotations) -> str:
         """Return the text for people, with the evidence."""
         names = self.list_names(annotations)
+
         # Options take a site's label as the data spells it, or a trainer's number.
         labels = {site.trainer: site.name for site in annotations.sites}
         options = (labels.get(key, name) for key, name in zip(self.parties, names, strict=True))
         value = shlex.quote(",".join(re.sub(r"^trainer-(\d+)(#\d+)?$", r"\1", option) for option in options))
+
         text = self.sentences.format(", ".join(names), value)
-        return (
-            f"{text} {_PLAN_ADVICE[self.cause]}" if annotations.study is None and self.cause in _PLAN_ADVICE else text
-        )
+        if annotations.study is None and self.cause in _PLAN_ADVICE:
+            return f"{text} {_PLAN_ADVICE[self.cause]}"
+        return text
 
 
 def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
-    """Return the findings of a certified block."""
-    body = block.body
-    shares = {item.trainer: item.share for item in body.decisions if item.share}
-    left_out = {
-        item.trainer: cause
-        for item in body.decisions
-        if item.trainer not in shares and (cause := _explain_exclusion(item)) is not None
-        if cause != "too_few" or block.header.closing is not Closing.KEYS  # that has its own notice
-    }
+    """Return the findings of a certified block, under the params that were in force for it."""
+    decisions = block.body.decisions
+    shares = {decision.trainer: decision.share for decision in decisions if decision.share}
     small = _find_small_shares(params.weights, block) if shares else {}
-    served = tuple(key for key in shares if key not in small)
-    # A plain step is what FedAvg would take.
-    has_backstop = block.header.backstop > Backstop.PLAIN_STEP
-    opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
-    is_scored = bool(body.passes)
-    large_claims = {
-        item.trainer: size
-        for item, size, counted in _list_sizes(params.weights, block)
-        if params.weights.weight_by == "examples" and size > _LARGE_CLAIM * counted
-    }
+    slowing = {key: count for key, count in _find_slowing(block).items() if key not in params.scoring.known_to_differ}
+    parent_losses = [parent for parent, _ in _list_relative_losses(block)]
+
     return BlockSymptoms(
-        block.height,
-        is_scored,
-        has_backstop,
-        left_out,
-        small,
-        served,
-        opposed,
-        large_claims,
-        read_losses(block),
-        _explain_masked_stall(block),
-        _has_learnt(block),
-        {key: count for key, count in _find_slowing(block).items() if key not in params.scoring.known_to_differ},
-        read_progress(block, [parent for parent, _ in _list_relative_losses(block)]),
+        height=block.height,
+        is_scored=bool(block.body.passes),
+        has_backstop=block.header.backstop > Backstop.PLAIN_STEP,  # a plain step is what FedAvg would take
+        left_out=_find_left_out(block, served=shares),
+        small=small,
+        served=tuple(key for key in shares if key not in small),
+        opposed=tuple(decision.trainer for decision in decisions if decision.is_scored and decision.score < 0),
+        large_claims=_read_large_claims(params.weights, block),
+        losses=read_losses(block),
+        masked_stall=_explain_masked_stall(block),
+        has_learnt=_has_learnt(block),
+        slowing=slowing,
+        progress=read_progress(block, parent_losses),
     )
+
+
+def _find_left_out(block: Block, served: Container[bytes]) -> dict[bytes, str]:
+    """Return the cause for each trainer that has an update in the block, but is not among the ``served`` ones."""
+    left_out = {}
+    for decision in block.body.decisions:
+        cause = _explain_exclusion(decision)
+        has_own_notice = cause == "too_few" and block.header.closing is Closing.KEYS
+        if decision.trainer not in served and cause is not None and not has_own_notice:
+            left_out[decision.trainer] = cause
+    return left_out
+
+
+def _read_large_claims(params: WeightParams, block: Block) -> dict[bytes, int]:
+    """Return the claimed sizes that are far above what counts, by trainer."""
+    if params.weight_by != "examples":
+        return {}
+    updates = _list_sizes(params, block)
+    return {update.decision.trainer: update.size for update in updates if update.size > _LARGE_CLAIM * update.counted}
 
 
 def _list_relative_losses(block: Block) -> list[tuple[float, float]]:
     """Return each validator's losses of the parent and of the last pass's model, where a constant answer has 1."""
-    measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
-    return [
-        (1 + (read_loss(own.parent) - constant) / abs(constant), 1 + (read_loss(own.model) - constant) / abs(constant))
-        for own in measured
-        if (constant := read_loss(own.constant))
-    ]
+    if not block.body.passes:
+        return []
+
+    losses = []
+    for measurement in block.body.passes[-1].measurements.values():
+        constant = read_loss(measurement.constant)
+        if constant:
+            parent = 1 + (read_loss(measurement.parent) - constant) / abs(constant)
+            model = 1 + (read_loss(measurement.model) - constant) / abs(constant)
+            losses.append((parent, model))
+    return losses
 
 
 def _find_slowing(block: Block) -> dict[bytes, int]:
-    """Return the value of ``BlockSymptoms.slowing``. A long update counts twice, so that a late attack is told too."""
+    """Return the value of ``BlockSymptoms.slowing``. A long update counts twice, so that a late attack shows too."""
     losses = _list_relative_losses(block)
     scored = [(block.body.decisions[index], block.body.headers[index].norm) for index in block.body.scored]
-    if not losses or not scored or median_high(item.score for item, _ in scored) <= 0:
+    if not losses or not scored or median_high(decision.score for decision, _ in scored) <= 0:
         return {}
+
     loss = median_high(model for _, model in losses)
-    is_slow = loss > _POOR_LOSS and median_low(parent - model for parent, model in losses) < _LEAST_PROGRESS
-    long = _LONG_UPDATE * median_low(norm for _, norm in scored)
-    return {
-        item.trainer: 2 if norm > long else 1
-        for item, norm in scored
-        if item.score < 0 and (is_slow or (norm > long and loss > _FAIR_LOSS))
-    }
+    fall = median_low(parent - model for parent, model in losses)
+    is_slow = loss > _POOR_LOSS and fall < _LEAST_PROGRESS
+    long_norm = _LONG_UPDATE * median_low(norm for _, norm in scored)
+
+    slowing = {}
+    for decision, norm in scored:
+        is_long = norm > long_norm
+        if decision.score < 0 and (is_slow or (is_long and loss > _FAIR_LOSS)):
+            slowing[decision.trainer] = 2 if is_long else 1
+    return slowing
 
 
 def _explain_masked_stall(block: Block) -> str | None:
+    """Return the key of ``_MASKED_STALLS`` for a round with secure aggregation that changed nothing, or None."""
     body = block.body
     if block.header.closing is Closing.KEYS:
         return "masking_keys" if block.height > 1 else None
     if body.unmasking is None:
         return "masked_steps" if any(item.reason is Reason.NOT_UNMASKED for item in body.decisions) else None
+
     # False peaks can widen the ranges until all updates are rounded to 0.
     is_unchanged = all(own.model == own.parent for done in body.passes[-1:] for own in done.measurements.values())
     return "masked_steps" if is_unchanged or block.header.backstop is Backstop.NO_STEP else None
@@ -266,38 +295,40 @@ def _is_clearly_below(loss: float, other: float) -> bool:
     return other - loss >= _LEAST_PROGRESS * abs(other)
 
 
-def encode_symptoms(signs: BlockSymptoms) -> str:
+def encode_symptoms(symptoms: BlockSymptoms) -> str:
     """Return the findings as JSON text, for a cache."""
-    mappings = (signs.left_out, signs.small, signs.large_claims, signs.slowing)
+    mappings = (symptoms.left_out, symptoms.small, symptoms.large_claims, symptoms.slowing)
     values = [{key.hex(): value for key, value in by_key.items()} for by_key in mappings]
-    keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed)]
-    flags = [signs.is_scored, signs.has_backstop, signs.masked_stall, signs.has_learnt]
-    return json.dumps([signs.height, *flags, values, keys, signs.losses, signs.progress])
+    keys = [[key.hex() for key in group] for group in (symptoms.served, symptoms.opposed)]
+    flags = [symptoms.is_scored, symptoms.has_backstop, symptoms.masked_stall, symptoms.has_learnt]
+    return json.dumps([symptoms.height, *flags, values, keys, symptoms.losses, symptoms.progress])
 
 
 def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
     height, is_scored, has_backstop, masked_stall, has_learnt, values, keys, losses, progress = json.loads(text)
-    left_out, small, large_claims, slowing = (
-        {bytes.fromhex(key): value for key, value in by_key.items()} for by_key in values
-    )
-    served, opposed = (tuple(map(bytes.fromhex, group)) for group in keys)
-    losses = losses and Losses(*losses)
+    left_out, small, large_claims, slowing = map(_decode_keys, values)
+    served, opposed = keys
+
     return BlockSymptoms(
-        height,
-        is_scored,
-        has_backstop,
-        left_out,
-        small,
-        served,
-        opposed,
-        large_claims,
-        losses,
-        masked_stall,
-        has_learnt,
-        slowing,
-        progress and Progress(*progress),
+        height=height,
+        is_scored=is_scored,
+        has_backstop=has_backstop,
+        left_out=left_out,
+        small=small,
+        served=tuple(map(bytes.fromhex, served)),
+        opposed=tuple(map(bytes.fromhex, opposed)),
+        large_claims=large_claims,
+        losses=None if losses is None else Losses(*losses),
+        masked_stall=masked_stall,
+        has_learnt=has_learnt,
+        slowing=slowing,
+        progress=None if progress is None else Progress(*progress),
     )
+
+
+def _decode_keys(by_hex: Mapping[str, Any]) -> dict[bytes, Any]:
+    return {bytes.fromhex(key): value for key, value in by_hex.items()}
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -311,69 +342,101 @@ def _explain_exclusion(item: Decision) -> str | None:
     return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(item.treatment)
 
 
-def _list_sizes(params: WeightParams, block: Block) -> list[tuple[Decision, int, int]]:
-    """Return each scored update with its agreed or claimed size, and the size that counts among them (AGG-W2)."""
+class _SizedUpdate(NamedTuple):
+    """A scored update, its agreed or claimed number of examples, and how many of them count (AGG-W2)."""
+
+    decision: Decision
+    size: int
+    counted: int
+
+
+def _list_sizes(params: WeightParams, block: Block) -> list[_SizedUpdate]:
+    """Return each scored update of a block with its sizes."""
     agreed = get_agreed_sizes(params)
-    scored = [pair for pair in zip(block.body.decisions, block.body.headers, strict=True) if pair[0].is_scored]
-    standings = [Standing(1, max(1, header.num_examples), agreed.get(item.trainer, 0)) for item, header in scored]
-    counted = count_sizes(params, standings, standings)
+    scored = []
+    standings = []
+    for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
+        if decision.is_scored:
+            scored.append(decision)
+            standings.append(Standing(1, max(1, header.num_examples), agreed.get(decision.trainer, 0)))
+
+    counted_sizes = count_sizes(params, standings, standings)
     return [
-        (item, standing.agreed or standing.num_examples, size)
-        for (item, _), standing, size in zip(scored, standings, counted, strict=True)
+        _SizedUpdate(decision, standing.agreed or standing.num_examples, counted)
+        for decision, standing, counted in zip(scored, standings, counted_sizes, strict=True)
     ]
 
 
 def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
-    used = [(item, size, mass) for item, size, mass in _list_sizes(params, block) if item.share]
-    examples = sum(size for _, size, _ in used)
-    masses = sum(mass for _, _, mass in used)
-    shares = sum(item.share for item, _, _ in used)
-    weights = sum(item.weight for item, _, _ in used)
-    longest = max(1, *(item.clip for item, _, _ in used))
+    used = [update for update in _list_sizes(params, block) if update.decision.share]
+    total_size = sum(update.size for update in used)
+    total_counted = sum(update.counted for update in used)
+    total_share = sum(update.decision.share for update in used)
+    total_weight = sum(update.decision.weight for update in used)
+    largest_clip = max(1, *(update.decision.clip for update in used))
     is_fitted = max((parent for parent, _ in _list_relative_losses(block)), default=1) < _FITTED_LOSS
-    notices = {}
-    for item, size, mass in used:
-        # What the limit on claims takes away has its own notice.
-        expected = size / examples if params.weight_by == "equal" else min(size / examples, mass / masses)
-        excused = item.clip / longest if is_fitted else 1
-        if item.share >= SMALL_SHARE * expected * excused * shares:
+
+    causes = {}
+    for decision, size, counted in used:
+        expected = size / total_size
+        if params.weight_by != "equal":  # what the limit on claims takes away has its own notice
+            expected = min(expected, counted / total_counted)
+        clipped = decision.clip / largest_clip
+        excused = clipped if is_fitted else 1
+        if decision.share >= SMALL_SHARE * expected * excused * total_share:
             continue
+
+        # The cause is the factor that lowered the share most.
+        share_before_rule = max(1, decision.weight * decision.discount * decision.clip)
         factors = {
-            "clipped": 1 if is_fitted else item.clip / longest,
-            "stale": item.discount / FACTOR_ONE,
-            "reweighted": item.share * FACTOR_ONE**2 / max(1, item.weight * item.discount * item.clip),
-            "equal": mass / masses / expected,
-            "trust": item.weight * masses / max(1, weights * mass),
+            "clipped": 1 if is_fitted else clipped,
+            "stale": decision.discount / FACTOR_ONE,
+            "reweighted": decision.share * FACTOR_ONE**2 / share_before_rule,
+            "equal": counted / total_counted / expected,
+            "trust": decision.weight * total_counted / max(1, total_weight * counted),
         }
-        notices[item.trainer] = min(factors, key=factors.__getitem__)
-    return notices
+        causes[decision.trainer] = min(factors, key=factors.__getitem__)
+    return causes
 
 
 def find_notices(
     recent: Sequence[BlockSymptoms], table: SiteTable | None, *, is_converged: bool = False
 ) -> list[Notice]:
-    """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
+    """Return the notices for the findings of the last blocks. Those about the whole chain come first.
+
+    Args:
+        recent: The findings of at most ``WINDOW`` blocks, oldest first.
+        table: The table of sites, or None if the chain has no sites.
+        is_converged: Whether the model has converged. Then it is normal that sums of masked updates are refused.
+    """
+    of_chain = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
+    if is_converged:
+        of_chain = [notice for notice in of_chain if notice.cause != "masked_steps"]
+
     of_sites = list_site_notices(table)
     named = {key for notice in of_sites for key in notice.parties}
+
     # Honest sites lose weight once the model fits them. That needs no attention if it is so, or is expected.
-    served = {
-        bytes.fromhex(row.trainer)
-        for row in (() if table is None else table.rows)
-        if row.is_known_to_differ or (row.validation_loss is not None and row.finding is None)
-    }
-    explained = {"harm": named, "trust": named | served, "clipped": named | served}
-    others = [item for item in _find_trainer_notices(recent) if item.parties[0] not in explained.get(item.cause, ())]
-    of_chain = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
-    if is_converged:  # then it is normal that sums of masked updates do not lower the loss
-        of_chain = [notice for notice in of_chain if notice.cause != "masked_steps"]
-    return of_chain + of_sites + _find_slowed(recent, named) + others + _find_large_claims(recent)
+    excused = set(named)
+    if table is not None:
+        for row in table.rows:
+            is_fitted = row.validation_loss is not None and row.finding is None
+            if is_fitted or row.is_known_to_differ:
+                excused.add(bytes.fromhex(row.trainer))
+    explained = {"harm": named, "trust": excused, "clipped": excused}
+    of_trainers = [
+        notice for notice in _find_trainer_notices(recent) if notice.parties[0] not in explained.get(notice.cause, ())
+    ]
+
+    return of_chain + of_sites + _find_slowed(recent, named) + of_trainers + _find_large_claims(recent)
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
     """Return what to check at the sites that stand out in a table, unless they are known to differ."""
     if table is None:
         return []
+
     notices = []
     for row in table.rows:
         if row.finding is not None and row.finding in _SITE_DATA and not row.is_known_to_differ:
@@ -387,10 +450,14 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
 
 
 def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    """Unlike a short step, this needs a notice however much the model has learnt, because nothing else will end it."""
-    causes = Counter(signs.masked_stall for signs in recent if signs.masked_stall)
+    """Return a notice if most rounds with secure aggregation take no step.
+
+    Unlike a short step, this needs a notice however much the model has learnt, because nothing else will end it.
+    """
+    causes = Counter(symptoms.masked_stall for symptoms in recent if symptoms.masked_stall)
     if not is_repeated(causes.total(), len(recent)):
         return []
+
     ((cause, _),) = causes.most_common(1)
     because = "because" if len(causes) == 1 else "mostly because"
     what = f"The model took no step in {causes.total()} of the last {len(recent)} rounds"
@@ -398,10 +465,12 @@ def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 
 def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    scored = [signs for signs in recent if signs.is_scored]
-    stopped = sum(signs.has_backstop and not signs.has_learnt for signs in scored)
+    """Return a notice if the backstop keeps shortening the steps of a model that has learnt little."""
+    scored = [symptoms for symptoms in recent if symptoms.is_scored]
+    stopped = sum(symptoms.has_backstop and not symptoms.has_learnt for symptoms in scored)
     if not is_repeated(stopped, len(scored)):
         return []
+
     sentences = (
         f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, and validators "
         "do not find the model clearly better than a constant answer. Check whether the learning rate is too high, and "
@@ -411,13 +480,17 @@ def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 
 def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    """This needs a whole window, because a healthy training can start with a few rounds in which nothing improves."""
-    scored = [signs for signs in recent if signs.is_scored]
-    losses = [signs.losses.median for signs in scored if signs.losses is not None]
+    """Return a notice if the model does not learn.
+
+    This needs a whole window, because a healthy training can start with a few rounds in which nothing improves.
+    """
+    scored = [symptoms for symptoms in recent if symptoms.is_scored]
+    losses = [symptoms.losses.median for symptoms in scored if symptoms.losses is not None]
     if len(recent) < WINDOW or not is_repeated(len(losses), WINDOW):
         return []
-    if any(signs.has_learnt for signs in scored) or _is_clearly_below(losses[-1], losses[0]):
+    if any(symptoms.has_learnt for symptoms in scored) or _is_clearly_below(losses[-1], losses[0]):
         return []
+
     sentences = (
         f"The model does not learn: in the last {WINDOW} rounds, the validators' loss went from {losses[0]:.4f} to "
         f"{losses[-1]:.4f}, and was never clearly below that of an untrained model. Check the learning rate, whether "
@@ -428,28 +501,30 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 
 def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list[Notice]:
-    scored = [signs for signs in recent if signs.is_scored]
+    """Return a notice for each trainer that keeps working against the others, unless it is ``explained`` already."""
+    scored = [symptoms for symptoms in recent if symptoms.is_scored]
     advice = "The model may be unfinished, so train for more rounds."
-    if not any(signs.has_learnt for signs in scored):
+    if not any(symptoms.has_learnt for symptoms in scored):
         advice += " But honest updates also cancel if the inputs cannot predict the labels."
+
     counts: Counter[bytes] = Counter()
-    for signs in recent:
-        counts.update(signs.slowing)
+    trainers: set[bytes] = set()
+    for symptoms in recent:
+        counts.update(symptoms.slowing)
+        trainers.update(symptoms.left_out, symptoms.small, symptoms.served, symptoms.opposed)
+
     # Attackers can make an honest update overshoot, so only the worst third is named.
-    trainers = {key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served, *signs.opposed)}
-    worst = counts.most_common(len(trainers) // 3)
-    return [
-        Notice(
-            "slowed",
-            "opposed",
-            (key,),
-            f"The updates of {{}} worked against the others in {sum(key in signs.slowing for signs in recent)} of the "
-            f"last {len(recent)} rounds, while the loss was still high. {advice} Check this trainer: the cause can be "
-            "an attack, a mistake, or unusual data.",
+    notices = []
+    for key, count in sorted(counts.most_common(len(trainers) // 3)):
+        if count < _OPPOSED_ROUNDS or key in explained or _had_converged(scored, key):
+            continue
+        rounds = sum(key in symptoms.slowing for symptoms in recent)
+        sentences = (
+            f"The updates of {{}} worked against the others in {rounds} of the last {len(recent)} rounds, while the "
+            f"loss was still high. {advice} Check this trainer: the cause can be an attack, a mistake, or unusual data."
         )
-        for key, count in sorted(worst)
-        if count >= _OPPOSED_ROUNDS and key not in explained and not _had_converged(scored, key)
-    ]
+        notices.append(Notice("slowed", "opposed", (key,), sentences))
+    return notices
 
 
 def _had_converged(scored: Sequence[BlockSymptoms], trainer: bytes) -> bool:
@@ -457,62 +532,76 @@ def _had_converged(scored: Sequence[BlockSymptoms], trainer: bytes) -> bool:
 
     A weak predictor stays poor when it has converged. Its honest updates then cancel, and more rounds do not help.
     """
-    rounds = len(scored) - next(place for place, signs in enumerate(scored) if trainer in signs.slowing)
-    losses = [signs.losses.median for signs in scored[-max(rounds, _STEADY_ROUNDS) :] if signs.losses is not None]
-    return scored[-1].has_learnt and not (losses and _is_clearly_below(min(losses), max(losses)))
+    first = next(place for place, symptoms in enumerate(scored) if trainer in symptoms.slowing)
+    rounds = max(len(scored) - first, _STEADY_ROUNDS)
+    losses = [symptoms.losses.median for symptoms in scored[-rounds:] if symptoms.losses is not None]
+    has_changed = bool(losses) and _is_clearly_below(min(losses), max(losses))
+    return scored[-1].has_learnt and not has_changed
 
 
 def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:
     """Return in how many of these blocks each trainer's update was used or left out."""
-    return Counter(key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served))
+    return Counter(key for symptoms in recent for key in (*symptoms.left_out, *symptoms.small, *symptoms.served))
 
 
 def _find_large_claims(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    """Return a notice for each trainer that keeps claiming far more examples than count."""
     rounds = _count_rounds(recent)
-    counts = Counter(key for signs in recent for key in signs.large_claims)
-    newest = {key: claim for signs in recent for key, claim in signs.large_claims.items()}
-    return [
-        Notice(
-            "large_claim",
-            "claim",
-            (key,),
-            f"The size that {{}} claims, {claim} examples, is far above what counts, because a size that is not agreed "
-            "is limited. This also happens to an honest large trainer. Check its size, and agree on the true one.",
-        )
-        for key, claim in sorted(newest.items())
-        if is_repeated(counts[key], rounds[key])
-    ]
+    counts = Counter(key for symptoms in recent for key in symptoms.large_claims)
+    newest = {key: claim for symptoms in recent for key, claim in symptoms.large_claims.items()}
+
+    notices = []
+    for key, claim in sorted(newest.items()):
+        if is_repeated(counts[key], rounds[key]):
+            sentences = (
+                f"The size that {{}} claims, {claim} examples, is far above what counts, because a size that is not "
+                "agreed is limited. This also happens to an honest large trainer. Check its size, and agree on the "
+                "true one."
+            )
+            notices.append(Notice("large_claim", "claim", (key,), sentences))
+    return notices
 
 
 def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
-    rounds = _count_rounds(recent)
+    """Return a notice for each trainer whose updates keep getting no share, or a small one."""
     notices = []
-    for key in sorted({key for signs in recent for key in (*signs.left_out, *signs.small)}):
-        out = Counter(signs.left_out[key] for signs in recent if key in signs.left_out)
-        small = Counter(signs.small[key] for signs in recent if key in signs.small)
-        if not is_repeated(out.total() + small.total(), rounds[key]):
+    for key, rounds in sorted(_count_rounds(recent).items()):
+        left_out = Counter(symptoms.left_out[key] for symptoms in recent if key in symptoms.left_out)
+        small = Counter(symptoms.small[key] for symptoms in recent if key in symptoms.small)
+        affected = left_out.total() + small.total()
+        if not is_repeated(affected, rounds):
             continue
-        kind: Kind = "left_out" if out.total() >= small.total() else "small_share"
+
+        kind: Kind = "left_out" if left_out.total() >= small.total() else "small_share"
         if kind == "left_out":
-            ((cause, _),) = out.most_common(1)
-            what = f"were left out in {out.total()}" + (f" and had a small share in {small.total()}" if small else "")
+            ((cause, _),) = left_out.most_common(1)
+            what = f"were left out in {left_out.total()}"
+            if small:
+                what += f" and had a small share in {small.total()}"
             why = _LEFT_OUT[cause]
         else:
             ((cause, _),) = small.most_common(1)
-            what = f"had less than a third of the share that its examples would give in {out.total() + small.total()}"
+            what = f"had less than a third of the share that its examples would give in {affected}"
             why = _SMALL[cause]
-        sentences = f"The updates of {{}} {what} of its last {rounds[key]} rounds, because {why}."
+
+        sentences = f"The updates of {{}} {what} of its last {rounds} rounds, because {why}."
         if cause in ("harm", "trust"):
-            opposed = sum(key in signs.opposed for signs in recent)
+            opposed = sum(key in symptoms.opposed for symptoms in recent)
             sentences += f" Its score was negative in {opposed} of these rounds."
         notices.append(Notice(kind, cause, (key,), sentences))
     return notices
 
 
 class NoticeWatch:
-    """Keeps the findings of the last blocks that it was given. ``height`` is that of the newest one.
+    """Keeps the findings of the last blocks that it was given, and says which notices hold.
 
-    ``params`` are those of the first block that is added. With ``sites``, it also sums all blocks for their table.
+    Args:
+        params: The params of the first block that is added. Later ones come from the blocks.
+        blocks: Certified blocks to add at once, in order.
+        sites: The chain's sites. If there are any, all blocks are also summed for their table.
+
+    Attributes:
+        height: The height of the newest block, or 0 before the first.
     """
 
     def __init__(self, params: ChainParams, blocks: Iterable[Block] = (), sites: Sequence[SiteNodes] = ()) -> None:
@@ -534,12 +623,19 @@ class NoticeWatch:
         self.height = block.height
 
     def catch_up(self, client: LightClient, get_block: Callable[[int], Block | None], height: int) -> None:
-        """Read, verify and add the missing blocks up to ``height``. Without sites, the window suffices.
+        """Read, verify and add the missing blocks up to a height. Without sites, only the last ones are needed.
 
-        Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
+        Args:
+            client: Checks the certificates, and knows each block's params.
+            get_block: Returns the block of a height, or None. Missing and pruned blocks are skipped.
+            height: The last block to add.
+
+        Raises:
+            VerificationError: If a block is not certified. The errors of ``get_block`` pass through too.
         """
         missing = range(self.height + 1, height + 1)
-        for wanted in missing[-_MAX_READ:] if self._sites else missing[-convergence.BLOCKS :]:
+        needed = _MAX_READ if self._sites else convergence.BLOCKS
+        for wanted in missing[-needed:]:
             block = get_block(wanted)
             if block is not None and has_body(block):
                 require_certified(client, block, wanted)
@@ -552,19 +648,29 @@ class NoticeWatch:
 
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
-        recent = [signs for signs in self._recent if signs.height > self.height - WINDOW]
+        recent = [symptoms for symptoms in self._recent if symptoms.height > self.height - WINDOW]
         return find_notices(recent, self.build_table(), is_converged=bool(self.find_convergence()))
 
     def find_convergence(self) -> bool | None:
         """Return whether the model has converged, or None if too few of the chain's last blocks were added."""
-        recent = [signs.progress for signs in self._recent if signs.height > self.height - convergence.BLOCKS]
+        recent = [symptoms.progress for symptoms in self._recent if symptoms.height > self.height - convergence.BLOCKS]
         return None if len(recent) < min(self.height, convergence.BLOCKS) else has_converged(recent)
 
 
 def read_watch(
     client: LightClient, get_block: Callable[[int], Block | None], height: int, sites: Sequence[SiteNodes] = ()
 ) -> NoticeWatch:
-    """Return the findings of the blocks up to ``height``. **Raises** like ``NoticeWatch.catch_up``."""
+    """Return the findings of a chain's last blocks.
+
+    Args:
+        client: Checks the certificates, and knows each block's params.
+        get_block: Returns the block of a height, or None. Missing and pruned blocks are skipped.
+        height: The last block to read.
+        sites: The chain's sites, if their table is wanted.
+
+    Raises:
+        VerificationError: If a block is not certified. The errors of ``get_block`` pass through too.
+    """
     watch = NoticeWatch(client.genesis.params, sites=sites)
     watch.catch_up(client, get_block, height)
     return watch
@@ -572,7 +678,9 @@ def read_watch(
 
 def list_site_warnings(table: SiteTable | None) -> list[str]:
     """Return the texts of ``list_site_notices``, which are shown below a table also after the chain has ended."""
-    names = {bytes.fromhex(row.trainer): row.site for row in (() if table is None else table.rows)}
+    if table is None:
+        return []
+    names = {bytes.fromhex(row.trainer): row.site for row in table.rows}
     return list_sentences(list_site_notices(table), Annotations(names))
 
 

@@ -14,7 +14,7 @@ from flobc.protocol.parameter_fields import compute_lower_median
 
 @dataclass(frozen=True)
 class _Round:
-    """One block: how far each trainer was behind, when the updates of its round arrived, and who made its step."""
+    """One block: how far each trainer was behind, when the updates of its round arrived, and the shares of its step."""
 
     lags: Mapping[bytes, int]
     arrivals_s: Mapping[bytes, float]

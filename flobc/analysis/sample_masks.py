@@ -18,7 +18,12 @@ MASKS = "masks.json"
 
 @dataclass(frozen=True)
 class SampleMasks:
-    """Image, true mask and the mask of the model of ``height``, by a title. **Shapes**: (3, H, W) each."""
+    """Test images with their masks.
+
+    Attributes:
+        height: The height of the model that predicted the masks.
+        pictures: By title: the image, the true mask and the predicted mask. Shape (3, H, W).
+    """
 
     height: int
     pictures: dict[str, npt.NDArray[np.uint8]]
@@ -31,7 +36,11 @@ def save_masks(root: Path, masks: SampleMasks) -> None:
 
 
 def load_masks(root: Path | None) -> SampleMasks | None:
-    """Return the masks in a run's directory, or None. **Raises** DataError if the file is damaged."""
+    """Return the masks in a run's directory, or None.
+
+    Raises:
+        DataError: If the file is damaged.
+    """
     return None if root is None else load_json(root / MASKS, _read_masks, "delete it")
 
 

@@ -14,18 +14,25 @@ from flobc.text.formatting import show_count
 
 
 def read_bodies(reader: ChainReader) -> list[Block]:
-    """Return the stored blocks that have their bodies. **Raises** VerificationError."""
-    return [
-        require_certified(reader.light_client, block, each)
-        for each in range(max(1, reader.first), reader.height + 1)
-        if (block := reader.block(each)) is not None and has_body(block)
-    ]
+    """Return the stored blocks that have their bodies.
+
+    Raises:
+        VerificationError: If one of them is not certified.
+    """
+    blocks = []
+    for height in range(max(1, reader.first), reader.height + 1):
+        block = reader.block(height)
+        if block is not None and has_body(block):
+            blocks.append(require_certified(reader.light_client, block, height))
+    return blocks
 
 
 def list_site_remarks(blocks: Sequence[Block], site: SiteNodes) -> tuple[str, ...]:
     """Return how often a site was absent or left out. That too few others were usable (ROUND-19) is neither."""
     counts: Counter[str] = Counter()
-    for block in (block for block in blocks if block.header.closing is not Closing.KEYS):
+    for block in blocks:
+        if block.header.closing is Closing.KEYS:
+            continue
         own = [item for item in block.body.decisions if item.trainer == site.trainer]
         if not any(item.share or item.reason in (Reason.TOO_FEW, Reason.NOT_UNMASKED) for item in own):
             counts["its update was left out" if own else "absent"] += 1

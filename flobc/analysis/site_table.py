@@ -7,7 +7,7 @@ Commands, the explorer, the report and the model card all show this table. It ha
 Votes cannot tell a rare site from one with a mistake, so a finding accuses no site. A site's loss is its own
 validator's word, so a liar can hide.
 
-**Source**: ADR 62 has the measurements behind the thresholds.
+ADR 62 has the measurements behind the thresholds.
 """
 
 from __future__ import annotations
@@ -84,21 +84,32 @@ class BlockMeasurements:
 
 
 def read_block_measurements(block: Block) -> BlockMeasurements:
-    """Return the metrics of a certified block."""
+    """Return what a certified block says about single nodes."""
     body = block.body
-    total = sum(item.share for item in body.decisions)
+    total_share = sum(decision.share for decision in body.decisions)
+    has_step = total_share > 0
     measured = body.passes[-1].measurements if body.passes else {}
     is_trained = 2 * sum(compute_progress(own) >= _TRAINED_PPM for own in measured.values()) > len(measured)
+
+    baselines = {}
+    losses = {}
+    metrics = {}
+    for key, measurement in measured.items():
+        validator = key.hex()
+        baselines[validator] = read_loss(measurement.constant or measurement.parent) / _LOSS_ONE
+        losses[validator] = read_loss(measurement.model if has_step else measurement.parent) / _LOSS_ONE
+        if has_step and measurement.metric != NO_METRIC:
+            metrics[validator] = measurement.metric / SCORE_ONE
+
+    scored = [body.headers[index] for index in body.scored]
     return BlockMeasurements(
         height=block.height,
         claims={header.trainer.hex(): header.num_examples for header in body.headers},
-        shares={item.trainer.hex(): item.share / total for item in body.decisions if item.share},
-        norms={body.headers[index].trainer.hex(): body.headers[index].norm for index in body.scored if not is_trained},
-        baselines={key.hex(): read_loss(own.constant or own.parent) / _LOSS_ONE for key, own in measured.items()},
-        losses={key.hex(): read_loss(own.model if total else own.parent) / _LOSS_ONE for key, own in measured.items()},
-        metrics={
-            key.hex(): own.metric / SCORE_ONE for key, own in measured.items() if total and own.metric != NO_METRIC
-        },
+        shares={decision.trainer.hex(): decision.share / total_share for decision in body.decisions if decision.share},
+        norms={} if is_trained else {header.trainer.hex(): header.norm for header in scored},
+        baselines=baselines,
+        losses=losses,
+        metrics=metrics,
     )
 
 
@@ -135,22 +146,30 @@ class SiteRow:
     @property
     def remark(self) -> str:
         """The mark and the finding in words; empty if it has neither."""
-        marks = ["known to differ"] if self.is_known_to_differ else []
-        return "; ".join(marks + ([_REMARKS[self.finding]] if self.finding else []))
+        remarks = []
+        if self.is_known_to_differ:
+            remarks.append("known to differ")
+        if self.finding:
+            remarks.append(_REMARKS[self.finding])
+        return "; ".join(remarks)
 
     def list_numbers(self) -> list[str]:
-        """Return the numbers as texts."""
+        """Return the size, both shares, the loss and the metric as texts."""
+        origin = "agreed" if self.is_size_agreed else "claimed"
         return [
-            "-" if self.size is None else f"{self.size} {'agreed' if self.is_size_agreed else 'claimed'}",
-            *("-" if share is None else f"{share:.1%}" for share in (self.share, self.size_share)),
+            "-" if self.size is None else f"{self.size} {origin}",
+            "-" if self.share is None else f"{self.share:.1%}",
+            "-" if self.size_share is None else f"{self.size_share:.1%}",
             _show(self.validation_loss),
             _show(self.validation_metric),
         ]
 
 
 def _show(value: float | None) -> str:
+    if value is None:
+        return "-"
     # A loss that is not finite arrives as the largest float, with 39 digits.
-    return "-" if value is None else f"{value:.4f}" if abs(value) < 1e6 else f"{value:.3g}"
+    return f"{value:.4f}" if abs(value) < 1e6 else f"{value:.3g}"
 
 
 @dataclass(frozen=True)
@@ -188,23 +207,26 @@ def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple
     >>> list_cells(SiteTable(1, 10, (row,), "accuracy", can_mark=True))
     (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
     """
-    columns = [] if table is None else ["size", "share", "by size", "validation loss", f"validation {table.metric}"]
-    metrics = [] if tests is None else tests.metrics
+    # The cells by title, for each site and for whether it trained alone.
     lines: dict[tuple[str, bool], dict[str, str]] = defaultdict(dict)
-    for row in () if table is None else table.rows:
-        lines[row.site, False] = dict(zip(columns, row.list_numbers(), strict=True), remark=row.remark)
-    for result in () if tests is None else tests.results:
-        values = {name: _show(result.values.get(name)) for name in metrics}
-        lines[result.site, result.model == "alone"] |= {"test examples": str(result.examples), **values}
-    titles = [
-        title
-        for title in (*columns, "test examples", *metrics, "remark")
-        if any(line.get(title, "") not in ("", "-") for line in lines.values())
-    ]
-    return ["site", *titles], [
-        [f"{site} alone" if is_alone else site, *(line.get(title, "") for title in titles)]
-        for (site, is_alone), line in sorted(lines.items())
-    ]
+    columns: list[str] = []
+    if table is not None:
+        columns += ["size", "share", "by size", "validation loss", f"validation {table.metric}"]
+        for row in table.rows:
+            lines[row.site, False] = dict(zip(columns, row.list_numbers(), strict=True), remark=row.remark)
+    if tests is not None:
+        columns += ["test examples", *tests.metrics]
+        for result in tests.results:
+            values = {name: _show(result.values.get(name)) for name in tests.metrics}
+            lines[result.site, result.model == "alone"] |= {"test examples": str(result.examples), **values}
+    columns.append("remark")
+
+    titles = [title for title in columns if any(line.get(title, "") not in ("", "-") for line in lines.values())]
+    rows = []
+    for (site, is_alone), line in sorted(lines.items()):
+        name = f"{site} alone" if is_alone else site
+        rows.append([name, *(line.get(title, "") for title in titles)])
+    return ["site", *titles], rows
 
 
 def is_repeated(count: int, blocks: int) -> bool:
@@ -233,26 +255,43 @@ class SiteTotals:
             self._shares.clear()
             self._losses = {}
             self._metrics = {}
+
         self.height = measurements.height
         self._claims.update(measurements.claims)
         for key, share in measurements.shares.items():
             self._shares[key] += share
-        self._losses = measurements.losses if measurements.shares else {**self._losses, **measurements.losses}
-        self._metrics = measurements.metrics if measurements.shares else self._metrics
-        self._baselines = {**measurements.baselines, **self._baselines}
+
+        if measurements.shares:
+            self._losses = measurements.losses
+            self._metrics = measurements.metrics
+        else:  # the model is unchanged, so earlier measurements still hold
+            self._losses = {**self._losses, **measurements.losses}
+
+        self._baselines = {**measurements.baselines, **self._baselines}  # each validator's first one stays
         if measurements.height == 1:
             self._first_norms = measurements.norms
         self._recent.append(measurements)
 
     def catch_up(self, reader: ChainReader, height: int) -> None:
-        """Verify and add a reader's further blocks up to ``height``. **Raises** VerificationError, TransientError."""
+        """Verify and add a reader's further blocks up to ``height``.
+
+        Raises:
+            VerificationError: If a block is not certified.
+            TransientError: If the reader's ledgers do not answer.
+        """
         for wanted in range(max(self.height + 1, reader.first), height + 1):
             block = reader.block(wanted)
             if block is not None and has_body(block):
                 self.add(read_block_measurements(require_certified(reader.light_client, block, wanted)))
 
     def build_table(self, params: ChainParams, sites: Sequence[SiteNodes], metric: str) -> SiteTable | None:
-        """Return the table under the newest ``params``, or None if there is no site or no block."""
+        """Return the table of sites, or None if there is no site or no block.
+
+        Args:
+            params: The newest params, which say whose size is agreed and which sites are known to differ.
+            sites: The nodes that form each site.
+            metric: The name of the chain's metric, which titles a column.
+        """
         if not sites or not self.height:
             return None
         rows = sorted(self._list_rows(params, sites), key=lambda row: row.site)
@@ -261,29 +300,32 @@ class SiteTotals:
     def _list_rows(self, params: ChainParams, sites: Sequence[SiteNodes]) -> Iterator[SiteRow]:
         agreed = get_agreed_sizes(params.weights)
         sizes = [agreed.get(site.trainer) or self._claims.get(site.trainer.hex()) for site in sites]
-        total = sum(filter(None, sizes))
+        total_size = sum(filter(None, sizes))
         weights = {site.validator.hex(): size or 1 for site, size in zip(sites, sizes, strict=True) if site.validator}
         steps = sum(self._shares.values())
+
         for site, size in zip(sites, sizes, strict=True):
-            share = self._shares.get(site.trainer.hex(), 0) / steps if steps else None
-            size_share = size / total if size else None
+            trainer = site.trainer.hex()
+            share = self._shares.get(trainer, 0) / steps if steps else None
+            size_share = size / total_size if size else None
             yield SiteRow(
                 site=site.name,
-                trainer=site.trainer.hex(),
+                trainer=trainer,
                 size=size,
                 is_size_agreed=site.trainer in agreed,
-                claimed_size=self._claims.get(site.trainer.hex()),
+                claimed_size=self._claims.get(trainer),
                 share=share,
                 size_share=size_share,
                 validation_loss=None if site.validator is None else self._losses.get(site.validator.hex()),
                 validation_metric=None if site.validator is None else self._metrics.get(site.validator.hex()),
                 is_known_to_differ=site.trainer in params.scoring.known_to_differ,
-                finding=self._find(site, share, size_share or 0, weights),
+                finding=self._diagnose(site, share, size_share or 0, weights),
             )
 
-    def _find(
+    def _diagnose(
         self, site: SiteNodes, share: float | None, size_share: float, weights: Mapping[str, int]
     ) -> Finding | None:
+        """Return what stands out about a site, or None. ``weights`` has the size of each validator's site."""
         trainer = site.trainer.hex()
         if site.validator is not None:
             recent = [each.shares.get(trainer, 0) for each in self._recent if each.shares and trainer in each.claims]
@@ -292,6 +334,7 @@ class SiteTotals:
                 return "misfit_and_lost_share" if has_lost else "misfit"
             if self._starts_long(trainer):
                 return "long_first_update"
+
         is_small = share is not None and share < SMALL_SHARE * size_share
         return "small_share" if is_small and len(self._recent) >= FEWEST_BLOCKS else None
 
@@ -314,16 +357,19 @@ class SiteTotals:
         made hardly any progress. So ``_LAG`` also requires twice their loss, with a margin of one standard error.
         """
         start = _find_usual(self._baselines, validator)
+        if start is None:
+            return False
+
         # The losses of single examples vary by about as much as their mean.
         error = 1 / math.sqrt(_VALIDATED * weights[validator])
         ratio = (1 + 2 * part) * (1 + error)
-        lags = [
-            each.losses[validator] - usual > max(part * (start - usual), (ratio - 1) * abs(usual))
-            for each in self._recent
-            if start is not None
-            and validator in each.losses
-            and (usual := _find_others_loss(each.losses, validator, weights)) is not None
-        ]
+
+        lags = []
+        for block in self._recent:
+            usual = _find_others_loss(block.losses, validator, weights)
+            if validator in block.losses and usual is not None:
+                tolerance = max(part * (start - usual), (ratio - 1) * abs(usual))
+                lags.append(block.losses[validator] - usual > tolerance)
         return is_repeated(sum(lags), len(lags)) and lags[-1]
 
 
@@ -351,7 +397,17 @@ def has_body(block: Block) -> bool:
 
 
 def read_site_table(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> SiteTable | None:
-    """Return the table after the block at ``height``, or None. **Raises** like ``SiteTotals.catch_up``."""
+    """Return the table of sites after a block, or None if there is no site or no block.
+
+    Args:
+        reader: The chain. All its stored blocks up to ``height`` are read.
+        sites: The nodes that form each site.
+        height: The last block that counts.
+
+    Raises:
+        VerificationError: If a block is not certified.
+        TransientError: If the reader's ledgers do not answer.
+    """
     if not sites or not height:
         return None
     totals = SiteTotals()

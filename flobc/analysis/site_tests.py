@@ -40,12 +40,16 @@ class SiteTests:
 
 
 def build_site_tests(height: int, together: Rows, alone: Rows = ()) -> SiteTests:
-    """Return the table for the rows of ``RunResult.site_tests`` and ``RunResult.sites_alone``."""
-    results = [
-        SiteResult(row["site"], model, row["examples"], _list_values(row))
-        for model, rows in (("together", together), ("alone", alone))
-        for row in rows
-    ]
+    """Return a run's results at each site, sorted by site.
+
+    Args:
+        height: The height of the tested model.
+        together: The rows of ``RunResult.site_tests``.
+        alone: The rows of ``RunResult.sites_alone``, if the sites also trained alone.
+    """
+    results = []
+    for model, rows in (("together", together), ("alone", alone)):
+        results += [SiteResult(row["site"], model, row["examples"], _list_values(row)) for row in rows]
     return SiteTests(height, tuple(sorted(results, key=lambda result: result.site)))
 
 
@@ -61,7 +65,11 @@ def save_site_tests(root: Path, table: SiteTests) -> None:
 
 
 def load_site_tests(root: Path | None) -> SiteTests | None:
-    """Return the table in a run's directory, or None. **Raises** DataError if the file is damaged."""
+    """Return the table in a run's directory, or None.
+
+    Raises:
+        DataError: If the file is damaged.
+    """
     return None if root is None else load_json(root / SITES, _read_table, "delete it")
 
 
