@@ -41,6 +41,13 @@ class ChainLocation:
 
     The chain of a release is at its ledgers, through a forwarded port. For the release of a site, ``given`` names a
     study, whose chain is copied. The port and the copy last until the command ends.
+
+    Attributes:
+        given: The argument PATH: a directory, an export, the addresses of ledgers, or a study's name.
+        tls_ca: The PEM file of the ledgers' certificate authority. Mutual TLS needs all three files.
+        tls_certificate: The PEM file of the user's certificate.
+        tls_key: The PEM file of its key.
+        release: The Helm release, if the user named one.
     """
 
     given: str | None = None
@@ -51,18 +58,21 @@ class ChainLocation:
 
     @cached_property
     def _source(self) -> str | None:
-        """PATH, or what stands for the release on this machine. **Raises** FlobcError."""
+        """PATH, or what stands for the release on this machine."""
         if self.release.name is None:
             return self.given
-        keep = click.get_current_context().with_resource
+
+        context = click.get_current_context()
         if self.release.is_site:
             from flobc.cli.site_location import SiteLocation, copy_chain  # noqa: PLC0415 - loads pydantic
 
             with SiteLocation(None, self.release).open() as client:
-                return str(copy_chain(client, self.given, Path(keep(TemporaryDirectory(prefix="flobc-")))))
+                folder = Path(context.with_resource(TemporaryDirectory(prefix="flobc-")))
+                return str(copy_chain(client, self.given, folder))
+
         if self.given is not None:
             raise UsageError(f"{self.given} and --release both name a chain; give one of them.")
-        return keep(self.release.found.forward_ledgers()).address
+        return context.with_resource(self.release.found.forward_ledgers()).address
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -71,14 +81,23 @@ class ChainLocation:
 
     @cached_property
     def path(self) -> Path | None:
-        """The directory or export, or None for ledgers. **Raises** UsageError, DataError."""
+        """The directory or export, or None for ledgers.
+
+        Raises:
+            UsageError: If the release cannot be used, or contradicts PATH.
+            DataError: If nothing was named, and there is no run.
+        """
         if self.addresses:
             return None
         return find_newest_run() if self._source is None else expand_path(self._source)
 
     @property
     def text(self) -> str:
-        """The path or the addresses to open. **Raises** FlobcError if there is no such chain."""
+        """The path or the addresses to open.
+
+        Raises:
+            FlobcError: If there is no such chain.
+        """
         return self._source or str(self.path)
 
     def list_parts(self, more: Sequence[str]) -> list[ChainLocation]:
@@ -98,11 +117,13 @@ class ChainLocation:
     def read_tls(self) -> TlsSettings | None:
         """Return the files for mutual TLS: those of the options, or else those that services find in the environment.
 
-        **Raises** UsageError if one of the three files is missing, or if the chain is not at ledgers.
+        Raises:
+            UsageError: If one of the three files is missing, or if the chain is not at ledgers.
         """
         tls = self._read_tls_files()
         if self.release.name is None or not self.addresses:
             return tls
+
         release = self.release.found
         if "FLOBC_GRPC_CA" not in release.ledgers.environment:
             return None
@@ -119,6 +140,7 @@ class ChainLocation:
             from flobc.runtime.settings import find_tls  # noqa: PLC0415
 
             return find_tls()
+
         if not self.addresses:
             raise UsageError(
                 "--tls-ca, --tls-certificate and --tls-key work only with ledgers. Give a ledger's address, for "
@@ -129,13 +151,19 @@ class ChainLocation:
             raise UsageError(f"{missing} is missing; TLS with a ledger requires a CA, a certificate and a key.")
         from flobc.runtime.settings import GrpcCommand, read_settings  # noqa: PLC0415
 
-        # the proxy still comes from the environment
+        # The proxy still comes from the environment.
         return read_settings(
             GrpcCommand, grpc_ca=self.tls_ca, grpc_certificate=self.tls_certificate, grpc_key=self.tls_key
         ).build_tls()
 
     def open(self) -> ChainReader:
-        """Open the chain. **Raises** UsageError, DataError, TransientError."""
+        """Open the chain.
+
+        Raises:
+            UsageError: If the options contradict each other, or name a study without a chain.
+            DataError: If the place holds no chain, or a damaged one.
+            TransientError: If no ledger answers.
+        """
         tls = self.read_tls()
         return open_location(str(self._find_study_chain() or self.text), lambda: tls)
 
@@ -149,7 +177,11 @@ class ChainLocation:
 
     @cached_property
     def bundled_kafka(self) -> KafkaSettings | None:
-        """How to reach the Kafka of a chain's release until the command ends, or None. **Raises** FlobcError."""
+        """How to reach the Kafka of a chain's release until the command ends, or None.
+
+        Raises:
+            FlobcError: If the cluster refuses or fails.
+        """
         if self.release.name is None or not self.addresses:
             return None
         from flobc.ops.release_kafka import reaching_kafka  # noqa: PLC0415
@@ -157,7 +189,7 @@ class ChainLocation:
         return click.get_current_context().with_resource(reaching_kafka(self.release.found, "reader"))
 
     def _find_study_chain(self) -> Path | None:
-        """Return the chain's file if PATH is a study's folder. **Raises** UsageError if that has none."""
+        """Return the chain's file if PATH is a study's folder."""
         path = self.path
         if path is None or not os.access(path, os.X_OK) or not is_study_folder(path):
             return None
@@ -168,12 +200,20 @@ class ChainLocation:
         return path / CHAIN
 
     def find_study_folder(self) -> Path | None:
-        """Return the study's folder that PATH is, or whose chain it is; otherwise None. **Raises** UsageError."""
+        """Return the study's folder that PATH is, or whose chain it is; otherwise None.
+
+        Raises:
+            UsageError: If the folder holds a series of studies, or has no chain.
+        """
         file = self._find_study_chain() or self.path
         return file.parent if file is not None and file.name == CHAIN and is_study_folder(file.parent) else None
 
     def read_annotations(self, reader: ChainReader) -> Annotations:
-        """Return what the open chain's study, or the folder around it, says about it. **Raises** FlobcError."""
+        """Return what the open chain's study, or the folder around it, says about it.
+
+        Raises:
+            FlobcError: If the study's proof or the folder's files are invalid.
+        """
         if (folder := self.find_study_folder()) is not None:
             from flobc.studies.site.study_export import read_export_annotations  # noqa: PLC0415 - loads pydantic and X.509
 
@@ -189,11 +229,10 @@ class ChainLocation:
         return reader
 
     def watch(self, genesis: Genesis | None = None) -> ChainReader:
-        """Open the chain for a viewer that outlasts outages of ledgers.
+        """Like ``open``, for a viewer that outlasts outages of ledgers.
 
-        ``genesis`` replaces the genesis that ledgers report.
-
-        **Raises** UsageError, DataError, TransientError.
+        Args:
+            genesis: Replaces the genesis that ledgers report, so that they cannot show another chain.
         """
         tls = self.read_tls()
         if self.path is not None:
@@ -234,7 +273,16 @@ reader_options = stack(
 
 
 def require_height(value: int, flag: str, height: int) -> int:
-    """Return ``value`` if the chain has a block of this height. **Raises** UsageError."""
+    """Return a height that the user gave, if the chain has such a block.
+
+    Args:
+        value: The user's height.
+        flag: The option that gave it, for the message.
+        height: The chain's height.
+
+    Raises:
+        UsageError: If the chain has no such block.
+    """
     if not 1 <= value <= height:
         actual = f"the blocks 1 to {height}" if height else "no blocks yet"
         raise UsageError(f"{flag} {value} is not in this chain, which has {actual}.")
@@ -242,7 +290,16 @@ def require_height(value: int, flag: str, height: int) -> int:
 
 
 def require_range(first: int | None, last: int | None, height: int) -> tuple[int, int]:
-    """Return the heights given as ``--from`` and ``--to``; by default, the whole chain. **Raises** UsageError."""
+    """Return the first and last height of the blocks that the user asked for.
+
+    Args:
+        first: The value of ``--from``; by default 1.
+        last: The value of ``--to``; by default the newest block.
+        height: The chain's height.
+
+    Raises:
+        UsageError: If the range is empty, or reaches beyond the chain.
+    """
     if first is not None and last is not None and first > last:
         raise UsageError(f"--from {first} is above --to {last}, so the range is empty; swap the two.")
     return (
@@ -252,5 +309,9 @@ def require_range(first: int | None, last: int | None, height: int) -> tuple[int
 
 
 def read_genesis(path: Path) -> Genesis:
-    """Return the genesis from a file or from a chain's directory. **Raises** DataError."""
+    """Return the genesis from a file or from a chain's directory.
+
+    Raises:
+        DataError: If the file is missing or damaged.
+    """
     return load_genesis_file(path / "genesis" if path.is_dir() else path)

@@ -38,7 +38,11 @@ class ParamType(click.ParamType):  # type: ignore[type-arg]
         return self.name
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the value that a text means. **Raises** UsageError."""
+        """Return the value that a text means.
+
+        Raises:
+            UsageError: If the text is no such value, or is the next option.
+        """
         if not isinstance(value, str) or param is None or ctx is None:  # a default, which is already a value
             return value
         if ctx.resilient_parsing:  # shell completion reads unfinished lines
@@ -67,13 +71,21 @@ class Option(click.Option):
 
 
 def option(name: str, value_type: ValueType, help: str, *names: str, **settings: Any) -> Decorator:
-    """Declare an option with a value. ``names`` and ``settings`` are those of ``click.option``, and ``section``."""
+    """Declare an option with a value.
+
+    Args:
+        name: The option as the user writes it, such as ``--out``.
+        value_type: Reads the value, and names it in the help.
+        help: The option's line in the help.
+        *names: A short option, or the name of the command's argument, as for ``click.option``.
+        **settings: Those of ``click.option``, and ``section``: the heading under which the help lists it.
+    """
     settings.setdefault("show_default", settings.get("default") is not None)
     return click.option(name, *names, cls=Option, type=ParamType(value_type), help=help, **settings)
 
 
 def flag(name: str, help: str, *names: str, **settings: Any) -> Decorator:
-    """Declare an option without a value."""
+    """Declare an option without a value. The arguments are those of ``option``."""
     return click.option(name, *names, cls=Option, is_flag=True, help=help, **settings)
 
 
@@ -96,9 +108,13 @@ def stack(*decorators: Decorator) -> Decorator:
 
 
 def bundle(target: str, build: Function, names: Sequence[str], *decorators: Decorator) -> Decorator:
-    """Declare several options that reach the command as the one argument ``target``.
+    """Declare several options that reach the command as one argument.
 
-    ``build`` makes this argument. It gets the values of the options ``names`` as keyword arguments.
+    Args:
+        target: The name of that argument.
+        build: Makes it from the options' values, which it gets as keyword arguments.
+        names: The names of these values. The command does not get them.
+        *decorators: The declarations of the options.
     """
 
     def decorate(function: Function) -> Function:
@@ -135,6 +151,7 @@ class Command(click.Command):
         self.example = example
         self.common = common
         self.refused = refused or {}
+
         self.params.append(Option(["--json"], is_flag=True, help="data as JSON on stdout", section="output"))
         self.params.append(Option(["--quiet"], is_flag=True, help="print only errors on stderr", section="output"))
         if common:
@@ -142,7 +159,11 @@ class Command(click.Command):
             self.params.append(help_all(["--help-all"], callback=_show_all, help="show every option"))
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the command line. **Raises** UsageError."""
+        """Read the command line.
+
+        Raises:
+            UsageError: If an option or argument is unknown, missing or invalid.
+        """
         try:
             extra = super().parse_args(ctx, args)
         except click.UsageError as error:
@@ -167,9 +188,11 @@ class Command(click.Command):
         else:
             for item in options.values():
                 sections.setdefault(item.section, []).append(item)
+
         for heading, items in sections.items():
             with formatter.section(heading[0].upper() + heading[1:]):
-                formatter.write_dl(list(filter(None, (item.get_help_record(ctx) for item in items))), _HELP_COLUMN)
+                records = (item.get_help_record(ctx) for item in items)
+                formatter.write_dl([record for record in records if record is not None], _HELP_COLUMN)
         if is_short:
             formatter.write_paragraph()
             formatter.write_text(
@@ -205,6 +228,7 @@ def explain(error: click.UsageError, ctx: click.Context) -> str:
             return f"{program} takes no {name}, because {ctx.command.refused[name]}."
         near = suggest(name, [known for known in options if known.startswith("--")])
         return f"There is no option {name!r}{near} See: {program} --help"
+
     problem = error.format_message().rstrip(".")
     if isinstance(error, click.BadOptionUsage) and error.option_name in options:
         is_flag = getattr(options[error.option_name], "is_flag", False)
@@ -224,7 +248,11 @@ class Group(click.Group):
         return list(self.commands)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the group's own options. **Raises** UsageError."""
+        """Read the group's own options.
+
+        Raises:
+            UsageError: If one is unknown, or no command follows.
+        """
         if not args and not ctx.resilient_parsing:
             names = ", ".join(self.list_commands(ctx))
             raise UsageError(f"A command is missing: one of {names}. See: {ctx.command_path} --help")
@@ -236,7 +264,11 @@ class Group(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command that the first argument names. **Raises** UsageError if there is none."""
+        """Find the command that the first argument names.
+
+        Raises:
+            UsageError: If there is no such command.
+        """
         name = args[0]
         if name not in self.list_commands(ctx) and not ctx.resilient_parsing:
             raise UsageError(f"There is no command {name!r}{self.suggest(ctx, name)} See: {ctx.command_path} --help")
@@ -295,10 +327,9 @@ class LazyGroup(Group):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete a word or option, without importing every command."""
-        words = [CompletionItem(name, help=item.summary) for name, item in self.words.items()]
-        return [item for item in words if item.value.startswith(incomplete)] + click.Command.shell_complete(
-            self, ctx, incomplete
-        )
+        matches = [item for item in self.words.values() if item.name.startswith(incomplete)]
+        words = [CompletionItem(item.name, help=item.summary) for item in matches]
+        return words + click.Command.shell_complete(self, ctx, incomplete)
 
 
 def _find_commands(group: Group, ctx: click.Context, name: str) -> Iterator[tuple[str, ...]]:

@@ -67,7 +67,11 @@ EXAMPLES = {
 
 
 def get_example(name: str) -> Example:
-    """Return the example with this name. **Raises** UsageError."""
+    """Return the example with this name.
+
+    Raises:
+        UsageError: If there is no such example, or this installation has none.
+    """
     if name not in EXAMPLES:
         raise UsageError(f"There is no example {name!r}{suggest(name, EXAMPLES)} See: flobc list examples")
     if not FOLDER.is_dir():
@@ -79,7 +83,10 @@ def write_example(example: Example, folder: Path) -> None:
     """Copy an example's files and the contents of its folders, without their permissions, which may be read-only."""
     for name in example.sources:
         source = FOLDER / name
-        files = {file.relative_to(source): file for file in source.rglob("*")} or {Path(name): source}
+        files = {Path(name): source}
+        if source.is_dir():
+            files = {file.relative_to(source): file for file in source.rglob("*")}
+
         for relative, file in files.items():
             if not file.is_dir() and file.suffix != ".pyc":
                 (folder / relative).parent.mkdir(parents=True, exist_ok=True)

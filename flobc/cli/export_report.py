@@ -29,7 +29,7 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
     outcome = delivery.outcome
     return {
         **describe_study(outcome.study, outcome.statuses),
-        "model": delivery.model and delivery.model.hex(),
+        "model": None if delivery.model is None else delivery.model.hex(),
         "protocol": outcome.study.genesis.version,
         "has_chain": delivery.has_chain,
         "height": delivery.height,
@@ -43,6 +43,7 @@ def _describe_delivery(delivery: Delivery) -> dict[str, Any]:
 def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
     """Yield the report as names and values for people."""
     yield from show_verdict("a study's results", report.files)
+
     for delivery in report.deliveries:
         outcome = delivery.outcome
         yield from show_study(outcome.study, outcome.statuses)
@@ -56,6 +57,7 @@ def show_export(report: ExportReport) -> Iterator[tuple[str, str]]:
         yield "reports signed by", ", ".join(sorted(outcome.reports)) or "nobody"
         yield from (("no report", f"{name} {reason}") for name, reason in _list_absences(delivery).items())
         yield from (("ignored", str(item)) for item in outcome.ignored)
+
     if report.headers:
         yield "head", report.headers[-1].hex()
     yield "page and tables", "not checked" if report.unchecked else "follow from these reports"

@@ -19,10 +19,12 @@ def show_verdict(kind: str, files: Inventory, root: str = "") -> Iterator[tuple[
     """Yield the first lines of a successful verification. Paths are shown without the prefix ``root``."""
     yield "verified", "yes"
     yield "checked as", f"{kind}; {show_count(files.proven, 'file')} proven" if files.proven else kind
+
     groups: dict[tuple[str, str], list[str]] = defaultdict(list)
     for path, part in files.unchecked.items():
         name = path.removeprefix(root)
         groups[_SERIAL.sub("*", name), part].append(name)
+
     shown = []
     for (pattern, part), names in groups.items():
         texts = [f"{len(names)} files {_quote(pattern)}"] if len(names) > _LISTED else map(_quote, names)
@@ -32,5 +34,5 @@ def show_verdict(kind: str, files: Inventory, root: str = "") -> Iterator[tuple[
 
 
 def _quote(name: str) -> str:
-    """A forger chooses the names of files, which must not read like our own words."""
+    """Quote an unusual file name. A forger chooses these names, and they must not read like our own words."""
     return name if re.fullmatch(r"[\w./*:-]+", name, re.ASCII) else ascii(name)

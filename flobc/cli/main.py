@@ -1,5 +1,9 @@
-"""The program ``flobc``. The first Ctrl-C stops the program gracefully, the second at once. The exit codes are:
+"""The program ``flobc``. The first Ctrl-C stops the program gracefully, ====
+the second at once.
 
+The exit codes are:
+
+====
 ====  ===========================================================================
 code  meaning
 ====  ===========================================================================
@@ -51,7 +55,6 @@ EXIT_STOPPED = 4
 EXIT_BROKEN_PIPE = 141
 RESTORE = " (The stored data was changed or damaged; restore it from a copy or an export and verify again.)"
 _COLLECT_AFTER = 100_000
-_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interrupted(KeyboardInterrupt):
@@ -85,7 +88,7 @@ def stoppable() -> Iterator[Stop]:
     other files are replaced atomically.
     """
     stop = Stop()
-    # check now: after the terminal is gone, isatty() returns False
+    # Check now, because isatty() returns False after the terminal is gone.
     terminals = [stream for stream in (sys.stdout, sys.stderr) if stream.isatty()]
 
     def handle(number: int, frame: FrameType | None) -> None:
@@ -94,13 +97,15 @@ def stoppable() -> Iterator[Stop]:
             os._exit(stop.exit_code)
         stop.number = number
         if number == signal.SIGHUP:
-            leave(terminals)
+            redirect_to_null(terminals)
         with suppress(OSError):  # the same signal may have ended the reader of stderr
             print("\nstopping; press Ctrl-C again to stop at once", file=sys.stderr, flush=True)
         raise Interrupted
 
-    heard = [number for number in _SIGNALS if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN]
-    before = {number: signal.signal(number, handle) for number in heard}
+    handled = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        handled.append(signal.SIGHUP)
+    before = {number: signal.signal(number, handle) for number in handled}
     try:
         yield stop
     finally:
@@ -108,7 +113,7 @@ def stoppable() -> Iterator[Stop]:
             signal.signal(number, handler)
 
 
-def leave(terminals: Sequence[TextIO]) -> None:
+def redirect_to_null(terminals: Sequence[TextIO]) -> None:
     """Redirect output to the null device, because writing to a closed terminal raises errors."""
     with open(os.devnull, "w") as nowhere:
         for stream in terminals:
@@ -119,12 +124,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Execute a command line and return the exit code. Without ``arguments``, this is the whole process."""
     if arguments is None:
         spare_collector()
+
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # the calling process closed this stream
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115 - stays open until the process ends
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")  # a path may hold bytes that are not valid text
+
     with stoppable() as stop:
         return carry_out(sys.argv[1:] if arguments is None else arguments, stop)
 
@@ -152,8 +159,7 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
     except UsageError as error:
         return complain(str(error), error.exit_code if isinstance(error, VersionError) else EXIT_USAGE)
     except VerificationError as error:
-        is_damage = not isinstance(error, IncompleteError) and "not the expected" not in str(error)
-        return complain(f"{error}{RESTORE if is_damage and 'restore' not in str(error) else ''}", EXIT_VERIFICATION)
+        return complain(describe_verification_error(error), EXIT_VERIFICATION)
     except FlobcError as error:
         return complain(str(error), EXIT_STOPPED)
     except Exception as error:
@@ -162,6 +168,7 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
         if isinstance(error, OSError):
             return complain(describe_os_error(error), EXIT_USAGE)
         raise  # a bug in flobc: show the traceback
+
     return code
 
 
@@ -171,6 +178,7 @@ def invoke(arguments: Sequence[str]) -> int:
     instruction = os.environ.get(COMPLETION_VARIABLE)
     if instruction:
         return shell_complete(program, {}, "flobc", COMPLETION_VARIABLE, instruction)
+
     allow_rules(os.environ.get(ALLOW_VARIABLE, "").split(","))
     # Not ``program.main``, which would turn Ctrl-C and a closed pipe into exit code 1.
     try:
@@ -187,6 +195,13 @@ def complain(sentence: str, code: int) -> int:
     """Print an error as one line on stderr and return ``code``."""
     print(f"flobc: {show_text(' '.join(sentence.split()))}", file=sys.stderr, flush=True)
     return code
+
+
+def describe_verification_error(error: VerificationError) -> str:
+    """Return the error, and for damaged data what to do, unless the error says so itself."""
+    message = str(error)
+    is_damage = not isinstance(error, IncompleteError) and "not the expected" not in message
+    return message + RESTORE if is_damage and "restore" not in message else message
 
 
 def describe_os_error(error: OSError) -> str:

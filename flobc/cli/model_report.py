@@ -30,11 +30,16 @@ _LISTED = 12
 def describe_model_report(report: ModelReport) -> dict[str, Any]:
     """Return the report as JSON data."""
     history = report.history
+    trainers = [
+        {"key": key.hex(), "name": _name(report, key), "rounds": rounds}
+        for key, rounds in sorted(history.trained.items())
+    ]
+
     return {
         "verified": True,
         "kind": "model",
         "files": asdict(report.files),
-        "head": report.head and report.head.hex(),
+        "head": None if report.head is None else report.head.hex(),
         "chain": get_chain_id(report.genesis).hex(),
         "height": report.height,
         "protocol": report.genesis.version,
@@ -45,10 +50,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
         "tensors": asdict(report.tensors),
         "blocks_checked": len(history.heights),
         "reconfigurations": [item.header.height for item in report.reconfigurations],
-        "trainers": [
-            {"key": key.hex(), "name": _name(report, key), "rounds": rounds}
-            for key, rounds in sorted(history.trained.items())
-        ],
+        "trainers": trainers,
         "site_table": describe_site_table(report.site_table),
         "readers": describe_readers(report.genesis, report.reconfigurations),
         "epsilon": history.epsilon,
@@ -64,6 +66,7 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     if report.head is not None:
         yield "head", report.head.hex()
     yield "model", f"height {report.height}; {show_count(report.tensors.checked, 'tensor')} with the chain's values"
+
     if report.study is not None:
         yield from show_study(report.study, report.statuses)
     yield "task", _escape(genesis.task)
@@ -71,6 +74,7 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     if report.reconfigurations:
         heights = _join([str(item.header.height) for item in report.reconfigurations])
         yield "reconfigured", f"validators changed members or settings in block {heights}"
+
     yield "updates", describe_readers(report.genesis, report.reconfigurations)
     yield "privacy", _show_privacy(report)
     yield "written by", show_writer(report.release, genesis.version)
@@ -79,21 +83,22 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
 
 def show_writer(release: str | None, protocol: int) -> str:
     """Return which release wrote a folder. Only the protocol version is certified."""
-    return f"{f'FLoBC {release}, as the folder says' if release else 'an unnamed release'}; protocol version {protocol}"
+    writer = f"FLoBC {release}, as the folder says" if release else "an unnamed release"
+    return f"{writer}; protocol version {protocol}"
 
 
 def list_model_warnings(report: ModelReport) -> Iterator[str]:
     """Yield a sentence for each limit of this folder's proof."""
     tensors = report.tensors
     if tensors.absent:
-        names = (
-            _join(tensors.absent)
-            if len(tensors.absent) <= _LISTED
-            else f"{len(tensors.absent)}, so its base model is not checked"
-        )
+        names = _join(tensors.absent)
+        if len(tensors.absent) > _LISTED:
+            names = f"{len(tensors.absent)}, so its base model is not checked"
         yield f"The folder lacks frozen tensors of the chain's model: {names}."
+
     if tensors.by_value:
         yield f"Of tied or renamed tensors, the values are proved but not the names: {_join(tensors.by_value)}."
+
     if lacking := report.height - len(report.history.heights):
         yield f"The folder lacks {describe_span(range(1, lacking + 1))}, so it does not prove who trained there."
 
@@ -133,6 +138,7 @@ def show_study(study: StartedStudy, statuses: Mapping[str, Status]) -> Iterator[
     yield "study", f"{proposal.name}, proposed by {proposed.proposer}: {proposal.purpose}"
     yield "consented", f"{_join(list(study.consents))}, with the data set {proposal.dataset}"
     yield from list_ends(study, statuses)
+
     if not proposal.rounds:
         return
     if proposal.held_out:
@@ -170,7 +176,7 @@ def _show_privacy(report: ModelReport) -> str:
 
 
 def _join(names: Sequence[str]) -> str:
-    rest = f" and {len(names) - _LISTED} more" if names[_LISTED:] else ""
+    rest = f" and {len(names) - _LISTED} more" if len(names) > _LISTED else ""
     return ", ".join(map(_escape, names[:_LISTED])) + rest
 
 

@@ -22,7 +22,12 @@ Steps = Callable[[int, int], None]
 
 @dataclass(frozen=True)
 class Console:
-    """Prints results on stdout, as JSON if ``json`` is set, and messages on stderr, unless ``quiet`` is set."""
+    """Prints a command's results on stdout, and its messages on stderr.
+
+    Attributes:
+        quiet: Whether to drop messages and warnings.
+        json: Whether results are printed as JSON.
+    """
 
     quiet: bool = False
     json: bool = False
@@ -43,23 +48,36 @@ class Console:
         table: Table | None = None,
         hint: str = "",
     ) -> None:
-        """Print a command's result and a ``hint`` about the next step.
+        """Print a command's result.
 
-        With ``--json``, this prints ``data`` as one JSON object on one line. Otherwise it prints ``shown`` (a text, or
-        pairs of names and values) and ``table``. If both are missing, it prints the fields of ``data``.
+        Args:
+            data: The result for ``--json``, which prints it as one object on one line. People see its fields if
+                there is neither ``shown`` nor ``table``.
+            shown: The result for people: a text, or pairs of names and values.
+            table: A table for people, which follows ``shown``.
+            hint: A message about the next step.
         """
         if self.json:
             print(json.dumps(data, allow_nan=False), flush=True)
-        elif isinstance(shown, str):
-            print(shown, flush=True)
-        elif shown is not None or table is None:
-            print_fields(describe_fields(data) if shown is None else shown)
-        if table is not None and not self.json:
-            if shown is not None:
-                print()
-            print_table(*table)
+        elif shown is None and table is None:
+            print_fields(describe_fields(data))
+        else:
+            _print_for_people(shown, table)
+
         if hint:
             self.say(hint)
+
+
+def _print_for_people(shown: str | Fields | None, table: Table | None) -> None:
+    if isinstance(shown, str):
+        print(shown, flush=True)
+    elif shown is not None:
+        print_fields(shown)
+
+    if table is not None:
+        if shown is not None:
+            print()
+        print_table(*table)
 
 
 class _WarningHandler(logging.Handler):
@@ -80,8 +98,10 @@ def show_task_warnings(console: Console) -> Iterator[None]:
         "flobc.preparation",
         "flobc.model_export",
         "flobc.ops.local.system",
+        "flobc.studies.site",
     )
-    loggers = [logging.getLogger(name) for name in (*names, "flobc.studies.site")]
+    loggers = [logging.getLogger(name) for name in names]
+
     handler = _WarningHandler(console)
     for logger in loggers:
         logger.addHandler(handler)
@@ -121,6 +141,11 @@ def show_share(value: float | None) -> str:
 def replace_infinite(value: Any) -> Any:
     """Return a value for JSON, which has no infinite numbers and no NaN: None takes their place."""
     return None if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def describe_rows(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Return rows of results as JSON data, with None for each number that is not finite."""
+    return [{name: replace_infinite(value) for name, value in row.items()} for row in rows]
 
 
 def describe_test(values: Mapping[str, float]) -> dict[str, float | None]:

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -35,7 +35,6 @@ from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.node_names import get_names
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
-from flobc.report.traffic import compute_traffic
 from flobc.research.experiments.callbacks import TrialObserver
 from flobc.text.formatting import show_count, show_text
 
@@ -86,6 +85,7 @@ def describe_round(report: RoundReport, test: TestReport | None) -> str:
     """Return a round as one line."""
     values = {} if test is None else test.metrics or test.values
     shown = ", ".join(f"{name} {value:.4f}" for name, value in values.items()) or "pending"
+
     block = report.block
     level = Backstop[block.backstop.upper()]
     backstop = f"  backstop: {BACKSTOPS[level]}" if level else ""
@@ -115,12 +115,19 @@ def list_trainer_cells(name: str, trainer: TrainerSummary, attack: str | None) -
     return name, short_id(trainer.key), *shares, trainer.last_outcome, attack or "-"
 
 
-def describe_opening(settings: ResolvedSettings, kept: str, moved: Path | None, what: str = "") -> str:
-    """Return the first line of a run: its settings and its directory; ``moved`` is the new path of an older run."""
+def describe_opening(settings: ResolvedSettings, place: str, moved: Path | None, what: str = "") -> str:
+    """Return the first line of a run.
+
+    Args:
+        settings: The run's settings.
+        place: Words that say where the run is stored.
+        moved: The new path of an older run that was in its directory, if any.
+        what: Words before the numbers of nodes, such as ``a simulation of``, with a space at their end.
+    """
     aside = f" (the previous run is now in {moved})" if moved else ""
     counts = ("trainer", settings.trainers), ("validator", settings.validators), ("round", settings.rounds)
     counted = ", ".join(show_count(count, name) for name, count in counts)
-    return f"{settings.task}: {what}{counted}, seed {settings.seed}, {kept}{aside}"
+    return f"{settings.task}: {what}{counted}, seed {settings.seed}, {place}{aside}"
 
 
 class TrialProgress(TrialObserver):
@@ -154,35 +161,6 @@ class TrialProgress(TrialObserver):
         self._done += 1
         if self._bars is not None:
             self._bars.update(self._bars.task_ids[0], advance=1, description=trial.name)
-
-
-def answer_end(
-    console: Console,
-    settings: ResolvedSettings,
-    state: ChainState,
-    seconds: float,
-    values: dict[str, Any],
-    **shown: object,
-) -> None:
-    """Print the summary of a verified run or simulation.
-
-    ``values`` holds the results. ``shown`` adds lines for users, which the JSON output does not have.
-    """
-    tests = {name.replace("_", " ", 1): value for name, value in values.items() if name.startswith("test_")}
-    traffic = compute_traffic(state.genesis, len(state.validators))
-    fields = {
-        "height": values["height"],
-        "head": values["head"],
-        **{name: show_share(value) for name, value in tests.items() if name != "test loss" or len(tests) == 1},
-        "verified": "yes: every certificate, and every step from the genesis to the head",
-        "updates": f"{values['accepted']} accepted, {values['rejected']} rejected",
-        "traffic": traffic,
-        "seed": settings.seed,
-        "seconds": f"{seconds:.1f}",
-        **{name.replace("_", " "): value for name, value in shown.items()},
-    }
-    description = {"seconds": round(seconds, 3), "verified": True, "seed": settings.seed, "task": settings.task}
-    console.answer(values | description | {"traffic": asdict(traffic)}, fields.items())
 
 
 MAX_ROWS = 20
@@ -296,7 +274,7 @@ def open_trial_progress(console: Console) -> Iterator[TrialProgress]:
 
 
 class LiveWatch:
-    """Live display of a chain's newest blocks; a context manager. The last picture stays on the terminal."""
+    """Live display of a chain's newest blocks; a context manager. The last frame stays on the terminal."""
 
     def __init__(self, terminal: Terminal | None = None) -> None:
         self._terminal = terminal or Terminal()
@@ -316,9 +294,12 @@ class LiveWatch:
     def show(
         self, block: dict[str, Any], is_new: bool, tests: Mapping[int, Mapping[str, float]] = MappingProxyType({})
     ) -> None:
-        """Add the next block, as JSON data, and replace the test results.
+        """Add the next block.
 
-        ``is_new``: whether the block arrived while the display was open.
+        Args:
+            block: The block as JSON data.
+            is_new: Whether it arrived while the display was open. Only such blocks give the rate of rounds.
+            tests: All test results so far, by height. They replace the earlier ones.
         """
         self._blocks.append(block)
         self._tests = list_curves(tests)
@@ -326,32 +307,40 @@ class LiveWatch:
             self._seen_s.append(time.monotonic())
 
     def draw(self) -> Group:
-        """Return the current picture."""
+        """Return the current frame."""
         if not self._blocks:
             return Group(Text("No blocks yet.", style="dim"))
         return Group(self._draw_head(), self._draw_blocks(), Text(), self._draw_trainers())
 
     def _draw_head(self) -> Table:
         head = Table.grid(padding=(0, 2))
-        newest = self._blocks[-1]
-        rate = "-"
-        age = "from before"
-        seen_s = self._seen_s
-        if seen_s:
-            age = f"{time.monotonic() - seen_s[-1]:.0f} s ago"
-            if seen_s[-1] > seen_s[0]:
-                rate = f"{60 * (len(seen_s) - 1) / (seen_s[-1] - seen_s[0]):.1f}"
-        head.add_row("height", str(newest["height"]), f"{rate} rounds a minute, newest {age}")
-        stated = {"metric": newest["metric_name"], "loss": "loss"}
-        curves = {f"validation {name}": [block[key] for block in self._blocks] for key, name in stated.items() if name}
-        curves |= {
-            f"test {name}": [value for _, value in points] for name, points in self._tests.items() if name != "loss"
-        }
-        for name, values in curves.items():
+        head.add_row("height", str(self._blocks[-1]["height"]), self._describe_pace())
+        for name, values in self._list_curves().items():
             line = Text(draw_line(values, CURVE_WIDTH, self._bars), style="cyan")
             head.add_row(Text(show_text(name)), show_share(values[-1]), line)
         head.add_row("")
         return head
+
+    def _describe_pace(self) -> str:
+        seen_s = self._seen_s
+        rate = "-"
+        age = "from before"
+        if seen_s:
+            age = f"{time.monotonic() - seen_s[-1]:.0f} s ago"
+            if seen_s[-1] > seen_s[0]:
+                rate = f"{60 * (len(seen_s) - 1) / (seen_s[-1] - seen_s[0]):.1f}"
+        return f"{rate} rounds a minute, newest {age}"
+
+    def _list_curves(self) -> dict[str, Sequence[float | None]]:
+        curves: dict[str, Sequence[float | None]] = {}
+        if metric_name := self._blocks[-1]["metric_name"]:
+            curves[f"validation {metric_name}"] = [block["metric"] for block in self._blocks]
+        curves["validation loss"] = [block["loss"] for block in self._blocks]
+
+        for name, points in self._tests.items():
+            if name != "loss":
+                curves[f"test {name}"] = [value for _, value in points]
+        return curves
 
     def _draw_blocks(self) -> Table:
         table = Table(box=None, pad_edge=False, header_style="bold", caption=BLOCK_LEGEND, caption_justify="left")
@@ -365,10 +354,12 @@ class LiveWatch:
         table = Table(box=None, pad_edge=False, header_style="bold")
         for title in ("trainer", "accepted", "rejected", "last score", "outcome", "scores"):
             table.add_column(title, no_wrap=True, overflow="ellipsis")
+
         trainers: dict[str, list[dict[str, Any]]] = {}
         for block in self._blocks:
             for decision in (*block["accepted"], *block["rejected"]):
                 trainers.setdefault(decision["trainer"], []).append(decision)
+
         for key in sorted(trainers, key=lambda key: (-len(trainers[key]), key))[:MAX_TRAINERS]:
             decided = trainers[key]
             accepted = sum(item["reason"] == "accepted" for item in decided)
@@ -383,6 +374,7 @@ class LiveWatch:
                 scores,
             )
             table.add_row(*row, style="" if last["reason"] == "accepted" else "red")
+
         if len(trainers) > MAX_TRAINERS:
             table.add_row(Text(f"... and {len(trainers) - MAX_TRAINERS} more", style="dim"))
         return table
@@ -394,10 +386,14 @@ def draw_line(values: Sequence[float | None], width: int, bars: str = BARS) -> s
     known = [value for value in shown if value is not None]
     if not known:
         return " " * len(shown)
+
     minimum = min(known)
     span = max(known) - min(known)
     top = len(bars) - 1
-    return "".join(
-        " " if value is None else bars[top // 2 if span == 0 else round(top * (value - minimum) / span)]
-        for value in shown
-    )
+
+    def draw(value: float | None) -> str:
+        if value is None:
+            return " "
+        return bars[top // 2 if span == 0 else round(top * (value - minimum) / span)]
+
+    return "".join(map(draw, shown))

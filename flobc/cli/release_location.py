@@ -26,7 +26,11 @@ class ReleaseLocation:
 
     @cached_property
     def found(self) -> Release:
-        """The release in its cluster, which is not asked yet. **Raises** UsageError without a kubeconfig."""
+        """The release in its cluster, which is not asked yet.
+
+        Raises:
+            UsageError: If there is no usable kubeconfig.
+        """
         from flobc.adapters.kubernetes import Release, connect  # noqa: PLC0415 - optional package
 
         assert self.name is not None
@@ -35,12 +39,16 @@ class ReleaseLocation:
 
     @property
     def is_site(self) -> bool:
-        """Whether the user named the release of a site. **Raises** FlobcError if it cannot be found."""
+        """Whether the user named the release of a site.
+
+        Raises:
+            FlobcError: If the release cannot be found.
+        """
         return self.name is not None and self.found.is_site
 
 
 def _locate(release_name: str | None, **access: str | None) -> ReleaseLocation:
-    """The option's value has another name than the field, because commands have a ``name`` of their own."""
+    """Bundle the options. The value of ``--release`` is not called ``name``, because some commands have their own."""
     if release_name is None and any(access.values()):
         raise UsageError("--namespace, --kubeconfig and --context describe a release; give --release NAME too.")
     return ReleaseLocation(release_name, **access)

@@ -23,7 +23,11 @@ def list_runs(task: str) -> list[tuple[int, Path]]:
 
 
 def claim_run(task: str) -> Path:
-    """Create the directory of a task's next run and return it. **Raises** DataError if that fails."""
+    """Create the directory of a task's next run and return it.
+
+    Raises:
+        DataError: If the directory cannot be created.
+    """
     number = max((number for number, _ in list_runs(task)), default=0)
     while True:
         number += 1
@@ -39,15 +43,28 @@ def claim_run(task: str) -> Path:
 
 
 def find_newest_run() -> Path:
-    """Return the directory of the run that was changed last. **Raises** DataError if there is none."""
+    """Return the directory of the run that was changed last.
+
+    Raises:
+        DataError: If there is no run.
+    """
     runs = [path.parent for path in get_runs_directory().glob("*/settings.json")]
     if not runs:
         raise DataError(f"There is no run in {get_runs_directory()} yet; start one with: flobc run")
-    return max(runs, key=lambda path: max(part.stat().st_mtime for part in (path, path / "blocks") if part.exists()))
+    return max(runs, key=_read_change_time)
+
+
+def _read_change_time(run: Path) -> float:
+    return max(part.stat().st_mtime for part in (run, run / "blocks") if part.exists())
 
 
 def check_run_directory(root: Path) -> None:
-    """Check that a run can be stored in ``root``, without writing anything. **Raises** UsageError or DataError."""
+    """Check that a run can be stored in ``root``, without writing anything.
+
+    Raises:
+        UsageError: If a file or a system of ``flobc up`` is in the way.
+        DataError: If the user may not write there.
+    """
     check_folder(root, "--dir")
     if (root / "nodes").is_dir():
         raise UsageError(
@@ -57,7 +74,12 @@ def check_run_directory(root: Path) -> None:
 
 
 def check_folder(root: Path, flag: str) -> None:
-    """Check that a folder exists or can be created, without writing anything. **Raises** UsageError or DataError."""
+    """Check that a folder exists or can be created, without writing anything.
+
+    Raises:
+        UsageError: If a file is in the way. The message names the option ``flag``.
+        DataError: If the user may not write there.
+    """
     if root.exists() and not root.is_dir():
         raise UsageError(f"{root} is a file, not a directory; choose another {flag}.")
     above = next(path for path in (root, *root.parents) if path.exists())
@@ -68,13 +90,21 @@ def check_folder(root: Path, flag: str) -> None:
 
 
 def check_parent_folder(out: Path) -> None:
-    """Check that the folder of a new file exists. **Raises** UsageError."""
+    """Check that the folder of a new file exists.
+
+    Raises:
+        UsageError: If it does not.
+    """
     if not out.parent.is_dir():
         raise UsageError(f"There is no directory {out.parent} to write {out.name} into; create it first.")
 
 
 def require_unused(*paths: Path | None) -> None:
-    """Check that none of these files exists. **Raises** UsageError."""
+    """Check that none of these files exists.
+
+    Raises:
+        UsageError: If one does.
+    """
     for path in filter(None, paths):
         if path.exists():
             raise UsageError(f"{path} exists already and is never overwritten; choose another name.")

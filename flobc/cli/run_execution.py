@@ -7,9 +7,9 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from flobc.adapters.filesystem.directory_locks import find_holder, validate_unused
 from flobc.analysis.convergence import describe_convergence
@@ -30,19 +30,19 @@ from flobc.chain.run_directory import (
     load_settings,
     validate_room,
 )
-from flobc.chain.summary import TrainerTotals
+from flobc.chain.summary import TrainerSummary, TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.output import (
     Console,
+    Fields,
+    describe_rows,
     describe_test,
     print_table,
-    replace_infinite,
     show_share,
     show_steps,
 )
 from flobc.cli.progress import (
     TRAINER_TITLES,
-    answer_end,
     build_progress,
     describe_opening,
     describe_trainer,
@@ -62,6 +62,7 @@ from flobc.preparation.resolve import describe_settings, is_same_run, resolve, r
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.protocol.consensus.presence import is_over
 from flobc.protocol.update_protection import get_protection
+from flobc.report.traffic import Traffic, compute_traffic
 from flobc.research.attacks.registry import read_attacks
 from flobc.research.simulation.result_files import list_rounds
 from flobc.research.simulation.run_result import Row, RunResult
@@ -85,8 +86,12 @@ _ROUND_TITLES = ("round", "time", "test accuracy", "accepted", "rejected", "late
 class RunPlan:
     """The run to start or resume.
 
-    ``root``: directory of the run, or None if the directory does not exist yet. ``aside``: whether ``root`` contains
-    another run, which must be renamed first. ``simulation``: its scenario, if it has one.
+    Attributes:
+        settings: Its resolved parameters.
+        task: Its model and data.
+        root: Its directory, or None for the next free one in the default place.
+        aside: Whether ``root`` contains another run, which must be renamed first.
+        simulation: Its scenario, if it has one.
     """
 
     settings: ResolvedSettings
@@ -99,31 +104,23 @@ class RunPlan:
 def execute(
     plan: RunPlan, pages: BackgroundExplorer | None, compare_alone: bool, started_s: float, console: Console
 ) -> None:
-    """Train, verify the chain, and print the results. ``started_s`` is the monotonic time of the command's start."""
+    """Train, verify the chain, and print the results.
+
+    Args:
+        plan: The run to start or resume.
+        pages: The explorer that shows the run, or None without ``--web``.
+        compare_alone: Whether each site also trains alone afterwards.
+        started_s: The monotonic time of the command's start.
+        console: Gets the progress and the results.
+    """
     with prepare_directory(plan) as (root, moved):
         if pages is not None:
             pages.start(root)
             console.say(f"Open the run in a browser: {pages.address}")
-        what = "a simulation of " if plan.simulation else ""
-        progress, shown = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved, what))
-        keep_freed_memory()
-        try:
-            with shown, reduced_garbage_collection() if plan.simulation else nullcontext():
-                result = run_chain(
-                    plan.settings,
-                    plan.task,
-                    is_named=True,
-                    simulation=plan.simulation,
-                    directory=root,
-                    observer=progress,
-                )
-        except KeyboardInterrupt:
-            console.say(describe_stop(plan.settings, root))
-            raise
-        if result.state.height < plan.settings.rounds:
-            cause = "too few scripts have steps left" if is_over(result.state) else describe_patience(plan.settings)
-            console.say(f"The run ended early, because {cause}.")
+
+        result = train(plan, root, moved, console)
         check_chain(root, console)
+
         alone = train_alone(result, console) if compare_alone else []
         if result.site_tests:
             save_site_tests(root, build_site_tests(result.state.height, result.site_tests, alone))
@@ -131,12 +128,41 @@ def execute(
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
         closing = report_results(result, root, compare_alone) if result.site_tests and not result.script_tests else []
+
         print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
         for sentence in closing:
             console.say(sentence)
         for sentence in list_warnings(result):
             console.warn(sentence)
+
         release_freed_memory()  # a process with torch needs the most memory while it exits
+
+
+def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> RunResult:
+    """Run the chain in ``root`` and show its progress. ``moved`` is the new path of an older run, if any."""
+    what = "a simulation of " if plan.simulation else ""
+    progress, display = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved, what))
+    collecting = reduced_garbage_collection() if plan.simulation else nullcontext()
+
+    keep_freed_memory()
+    try:
+        with display, collecting:
+            result = run_chain(
+                plan.settings,
+                plan.task,
+                is_named=True,
+                simulation=plan.simulation,
+                directory=root,
+                observer=progress,
+            )
+    except KeyboardInterrupt:
+        console.say(describe_stop(plan.settings, root))
+        raise
+
+    if result.state.height < plan.settings.rounds:
+        cause = "too few scripts have steps left" if is_over(result.state) else describe_patience(plan.settings)
+        console.say(f"The run ended early, because {cause}.")
+    return result
 
 
 def print_settings(given: Given, scenario: Path | None, root: Path | None, console: Console) -> None:
@@ -150,6 +176,7 @@ def print_settings(given: Given, scenario: Path | None, root: Path | None, conso
         settings, task = resolve(given)
         read_attacks(settings)
         settings = prepare_chain(settings, task).settings  # the codec follows from the model
+
     rows = describe_settings(settings, "run" if scenario is None else "simulation")
     console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
 
@@ -177,6 +204,7 @@ def report_results(result: RunResult, root: Path, compare_alone: bool) -> list[s
         results = measure_run(result, root.name, with_alone=with_alone)
     except (DataError, MissingExtraError, NotFoundError, UsageError) as error:  # the run itself has succeeded
         return [f"The run has no results page. {error}"]
+
     write_page(results, root)
     model = dict(results.provenance)["model"]
     return [*(text for _, text in summarise_results(results)), f"Results of the model of {model}: {root / PAGE}"]
@@ -186,10 +214,9 @@ def list_warnings(result: RunResult) -> list[str]:
     """Return what to try if the run learnt nothing, and otherwise notices about its last rounds and its model."""
     reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
-        return [
-            *list_sentences(result.list_notices(), Annotations(result.names, sites=result.site_nodes)),
-            *result.advice,
-        ]
+        annotations = Annotations(result.names, sites=result.site_nodes)
+        return [*list_sentences(result.list_notices(), annotations), *result.advice]
+
     rate = "learning rate in the script" if has_capability(result.prepared.task, ProcessTask) else "--learning-rate"
     if not get_protection(result.state.params).validators_read_updates:
         return [
@@ -211,61 +238,110 @@ def describe_patience(settings: ResolvedSettings) -> str:
 def print_end(
     settings: ResolvedSettings, result: RunResult, alone: Sequence[Row], seconds: float, console: Console
 ) -> None:
-    """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
+    """Print the summary of a verified run: a JSON object, or fields and tables of rounds, trainers and sites."""
     keys = [identity.public_key for identity in result.prepared.trainers]
-    admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
-    trainers = [
-        (index, result.state.get_name(trainer.key), trainer, result.attacks.get(index))
-        for index, trainer in admitted.items()
+    trainers = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
+    traffic = compute_traffic(result.state.genesis, len(result.state.validators))
+
+    summary = describe_result(result, trainers, alone) | {
+        "seconds": round(seconds, 3),
+        "verified": True,
+        "seed": settings.seed,
+        "task": settings.task,
+        "traffic": asdict(traffic),
+    }
+    console.answer(summary, show_result(settings, result, summary, traffic, seconds))
+    if console.json:
+        return
+
+    print()
+    if result.scenario is not None:
+        print_table(_ROUND_TITLES, map(list_round_cells, list_rounds(result)[-_MAX_ROWS:]))
+        print()
+    if result.scenario is None or len(trainers) <= _MAX_ROWS:
+        print_trainers(result, trainers)
+    else:
+        print(f"trainers.csv in the directory has a row for each of the {len(keys)} trainers.")
+    if result.sites:
+        print()
+        print_sites(result, alone)
+
+
+def describe_result(result: RunResult, trainers: Mapping[int, TrainerSummary], alone: Sequence[Row]) -> dict[str, Any]:
+    """Return the results of a run as JSON data. ``trainers`` are the admitted ones, by their numbers."""
+    state = result.state
+    trust = [
+        describe_trainer(index, state.get_name(trainer.key), trainer, result.attacks.get(index))
+        for index, trainer in trainers.items()
     ]
+
     summary = {
-        "height": result.state.height,
-        "head": compute_header_digest(result.state.head.header).hex(),
+        "height": state.height,
+        "head": compute_header_digest(state.head.header).hex(),
         **describe_test(result.tests[max(result.tests)].values),
         "best_height": result.best_height,
         "accuracy_by_height": {str(height): test.accuracy for height, test in result.tests.items()},
-        "history": [{name: replace_infinite(value) for name, value in row.items()} for row in result.history],
-        "sites": [{name: replace_infinite(value) for name, value in row.items()} for row in result.sites],
-        "sites_alone": [{name: replace_infinite(value) for name, value in row.items()} for row in alone],
+        "history": describe_rows(result.history),
+        "sites": describe_rows(result.sites),
+        "sites_alone": describe_rows(alone),
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
-        "trust": [describe_trainer(*trainer) for trainer in trainers],
+        "trust": trust,
         "notices": result.notices,
         "converged": result.has_converged,
         "advice": result.advice,
         "deviations": result.deviations,
         "triggers": result.triggers,
         "directory": str(result.directory),
-        **describe_spending(compute_spending(result.state)),
+        **describe_spending(compute_spending(state)),
     }
-    shown = {"privacy": describe_privacy(settings, summary), "directory": result.directory}
-    # While the model still improves, the newest one is the one to take.
-    if result.best is not None and result.best.height + 1 < result.state.height:
-        best = describe_best(result.best, settings.monitor, result.state.height)
-        shown = {"best_model": f"{best}; flobc model export --height best writes it", **shown}
-    if result.has_converged:
-        height = result.state.height
-        converged = describe_convergence(height, find_commands(result.directory), Annotations(rounds=height))
-        shown = {"converged": converged, **shown}
     if result.scenario is not None:
         summary["virtual_s"] = result.virtual_ms / 1000
-        shown = {"virtual_time": f"{result.virtual_ms / 1000:.1f} s", **shown}
-    answer_end(console, settings, result.state, seconds, summary, **shown)
-    if not console.json:
-        print()
-        if result.scenario is not None:
-            print_table(_ROUND_TITLES, map(describe_round, list_rounds(result)[-_MAX_ROWS:]))
-            print()
-        if result.scenario is None or len(trainers) <= _MAX_ROWS:
-            print_table(TRAINER_TITLES, (list_trainer_cells(*trainer[1:]) for trainer in trainers))
-        else:
-            print(f"trainers.csv in the directory has a row for each of the {len(keys)} trainers.")
-        if result.sites:
-            print()
-            print_sites(result, alone)
+    return summary
 
 
-def describe_round(row: Row) -> tuple[str, ...]:
+def show_result(
+    settings: ResolvedSettings, result: RunResult, summary: Mapping[str, Any], traffic: Traffic, seconds: float
+) -> Fields:
+    """Yield the results of a run as names and values for people. ``summary`` has them as JSON data."""
+    height = result.state.height
+    yield "height", height
+    yield "head", summary["head"]
+
+    tests = {name.removeprefix("test_"): value for name, value in summary.items() if name.startswith("test_")}
+    for name, value in tests.items():
+        if name != "loss" or len(tests) == 1:  # the loss only stands in for a missing metric
+            yield f"test {name}", show_share(value)
+
+    yield "verified", "yes: every certificate, and every step from the genesis to the head"
+    yield "updates", f"{summary['accepted']} accepted, {summary['rejected']} rejected"
+    yield "traffic", traffic
+    yield "seed", settings.seed
+    yield "seconds", f"{seconds:.1f}"
+    if result.scenario is not None:
+        yield "virtual time", f"{result.virtual_ms / 1000:.1f} s"
+
+    if result.has_converged:
+        yield "converged", describe_convergence(height, find_commands(result.directory), Annotations(rounds=height))
+    # While the model still improves, the newest one is the one to take.
+    if result.best is not None and result.best.height + 1 < height:
+        best = describe_best(result.best, settings.monitor, height)
+        yield "best model", f"{best}; flobc model export --height best writes it"
+
+    yield "privacy", describe_privacy(settings, summary)
+    yield "directory", result.directory
+
+
+def print_trainers(result: RunResult, trainers: Mapping[int, TrainerSummary]) -> None:
+    """Print the table of trainers after the last block."""
+    rows = [
+        list_trainer_cells(result.state.get_name(trainer.key), trainer, result.attacks.get(index))
+        for index, trainer in trainers.items()
+    ]
+    print_table(TRAINER_TITLES, rows)
+
+
+def list_round_cells(row: Row) -> tuple[str, ...]:
     """Return the cells of a row of results.csv, in a table whose columns are ``_ROUND_TITLES``."""
     return (
         str(row["height"]),
@@ -286,6 +362,7 @@ def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
     hidden = {name for site in ranked[_MAX_SITES:] for name in (site["site"], f"{site['site']} alone")}
     tests = build_site_tests(result.state.height, result.site_tests, alone) if result.site_tests else None
     titles, rows = list_cells(result.site_table, tests)
+
     print_table(titles, (row for row in rows if row[0] not in hidden))
     if hidden:
         print(f"... and {len(ranked) - _MAX_SITES} more sites; --json shows all")
@@ -303,12 +380,26 @@ def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) 
 
 
 def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
-    """Return the plan for a new run, or for an existing run that is resumed. **Raises** UsageError, DataError."""
+    """Return the plan for a new run, or for an existing run that is resumed.
+
+    Args:
+        given: The parameters that the user gave.
+        scenario: The file of ``--scenario``, if any.
+        root: The directory of ``--dir``. Without it, the newest run is resumed if it is unfinished and fits.
+        anew: Whether to start a new run even if one could be resumed.
+        console: Is told from where a run continues.
+
+    Raises:
+        UsageError: If the parameters are invalid or differ from the stored run's, or the directory is in use.
+        DataError: If the directory cannot be read or written.
+        VerificationError: If the stored chain is damaged.
+    """
     if scenario is not None:
         return plan_scenario(load_simulation(scenario, given), root, anew=anew)
     if root is None:
         settings, task = resolve(given)
         return RunPlan(settings, task, None if anew else find_unfinished(settings, task, console))
+
     check_run_directory(root)
     validate_unused(root)
     exists = is_run_directory(root)
@@ -321,7 +412,12 @@ def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: 
 
 
 def plan_scenario(simulation: SimulationSpec, root: Path | None, *, anew: bool) -> RunPlan:
-    """Return the plan for a scenario, which is always a new run. **Raises** UsageError, DataError."""
+    """Return the plan for a scenario, which is always a new run.
+
+    Raises:
+        UsageError: If the directory is in use, or holds a run that is not to be renamed.
+        DataError: If it cannot be written.
+    """
     aside = anew and root is not None and is_run_directory(root)
     if root is not None:
         check_run_directory(root)
@@ -333,10 +429,15 @@ def plan_scenario(simulation: SimulationSpec, root: Path | None, *, anew: bool) 
 
 
 def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
-    """Check that a stored run can continue, and say from where. **Raises** VerificationError."""
+    """Check that a stored run can continue, and say from where.
+
+    Raises:
+        VerificationError: If its chain is damaged.
+    """
     height = load_height(root)
     if height:
         check_chain(root, console)  # never continue a damaged chain
+
     if height == settings.rounds:
         console.say(
             f"The run in {root} is finished at height {height}; extend it with --rounds {height + 10}, "
@@ -349,11 +450,14 @@ def check_resumable(root: Path, settings: ResolvedSettings, console: Console) ->
 def find_unfinished(fresh: ResolvedSettings, task: Task, console: Console) -> Path | None:
     """Return the newest run in the default directory, if it is unfinished and has the settings ``fresh``."""
     runs = list_runs(fresh.task)
-    if not runs or (runs[-1][1] / SCENARIO).exists():
+    if not runs:
         return None
-    root = runs[-1][1]
-    if not is_run_directory(root) or find_holder(root) is not None or load_height(root) >= fresh.rounds:
+    _, root = runs[-1]
+    if (root / SCENARIO).exists() or not is_run_directory(root):
         return None
+    if find_holder(root) is not None or load_height(root) >= fresh.rounds:
+        return None
+
     try:
         genesis = load_genesis(root)
         stored = load_settings(root, genesis.params)
@@ -363,6 +467,7 @@ def find_unfinished(fresh: ResolvedSettings, task: Task, console: Console) -> Pa
         return None
     if is_other:
         return None
+
     console.say(f"Resuming the unfinished run in {root}; use --new to start another.")
     return root
 
@@ -376,6 +481,7 @@ def prepare_directory(plan: RunPlan) -> Iterator[tuple[Path, Path | None]]:
     existed = plan.root is not None and plan.root.exists()
     root = plan.root or claim_run(plan.settings.task)
     moved = move_aside(root) if plan.aside else None
+
     try:
         yield root, moved
     except UsageError:
@@ -409,7 +515,11 @@ def describe_stop(settings: ResolvedSettings, root: Path) -> str:
 
 
 def check_chain(root: Path, console: Console) -> None:
-    """Verify a run's own chain without recomputing its models. **Raises** VerificationError."""
+    """Verify a run's own chain without recomputing its models.
+
+    Raises:
+        VerificationError: If the chain is invalid or incomplete.
+    """
     with show_steps("verifying", console) as progress:
         require_complete(verify_chain(open_chain(root), full=False, progress=progress))
 
@@ -418,14 +528,17 @@ def check_chain(root: Path, console: Console) -> None:
 def open_run_pages(web: bool, web_port: int | None, console: Console) -> Iterator[BackgroundExplorer | None]:
     """Yield the explorer of a run, whose port is already open. Without ``--web``, yield None.
 
-    After a successful run at a terminal, the pages stay up until Ctrl-C. **Raises** UsageError if the port is taken or
-    the libraries are missing.
+    After a successful run at a terminal, the pages stay up until Ctrl-C.
+
+    Raises:
+        UsageError: If the port is taken, or the libraries are missing.
     """
     if not web:
         if web_port is not None:
             raise UsageError("--web-port requires --web; add --web, or leave out --web-port.")
         yield None
         return
+
     require_extras("explorer")
     from flobc.explorer.background_process import BackgroundExplorer  # noqa: PLC0415 - loads the whole library
 

@@ -151,7 +151,9 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         what: A task or a path of data that the user gave without an option.
         as_study: Whether each group also gets its own validator, unless the user divides the data otherwise.
 
-    **Raises** UsageError if options contradict each other; DataError if the data cannot be read.
+    Raises:
+        UsageError: If options contradict each other.
+        DataError: If the data cannot be read.
     """
     data = own.data
     if what is not None:
@@ -160,6 +162,7 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         data = find_data(what)
         if data is None:
             given = {**given, "task": what}
+
     if data is None:
         for name, value in dataclasses.asdict(own).items():
             if value not in (None, ()):
@@ -168,12 +171,19 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
     for name in ("task", "data_dir"):
         if name in given:
             raise UsageError(f"--data already says what to train on; leave {PARAMETERS[name].flag} out.")
-    implied: dict[str, Any] = {}
+
     task = _fit_base(name_task(own, data), given.get("device"))
+    groups = count_groups(data, _build_data_options(task, own))
+    implied = _imply_partition(groups, given, as_study=as_study)
+    return {**implied, **given, "task": str(task), "data_dir": data.parent}
+
+
+def _build_data_options(task: TaskUri, own: OwnData) -> DataOptions:
+    """Return how the task will read the user's data."""
     options = DataOptions(
-        task.label,
-        task.partition_by,
-        own.schema,
+        label=task.label,
+        partition_by=task.partition_by,
+        schema=own.schema,
         group_by=task.group_by,
         split_by=task.split_by,
         drop=task.drop,
@@ -182,24 +192,31 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         time=task.time,
         text=task.text if is_pretrained(task.model) else None,
     )
-    if own.start_from is not None:
-        options = dataclasses.replace(options, encoding=read_exported_encoding(own.start_from))
-    groups = count_groups(data, options)
-    if groups:
-        implied["partition"] = "groups"
-        if groups <= _MAX_TRAINERS:
-            implied["trainers"] = groups
-            is_by_site = all(given.get(name, value) == value for name, value in implied.items())
-            if as_study and groups > 1 and is_by_site and "validators" not in given:
-                implied["validator_partition"] = BY_SITE
-    return {**implied, **given, "task": str(task), "data_dir": data.parent}
+    if own.start_from is None:
+        return options
+    return dataclasses.replace(options, encoding=read_exported_encoding(own.start_from))
+
+
+def _imply_partition(groups: int, given: Given, *, as_study: bool) -> dict[str, Any]:
+    """Return the defaults that give each of this many groups its own trainer, and perhaps its own validator."""
+    if not groups:
+        return {}
+    if groups > _MAX_TRAINERS:
+        return {"partition": "groups"}
+
+    implied = {"partition": "groups", "trainers": groups}
+    is_by_site = all(given.get(name, value) == value for name, value in implied.items())
+    if as_study and groups > 1 and is_by_site and "validators" not in given:
+        implied["validator_partition"] = BY_SITE
+    return implied
 
 
 def _fit_base(task: TaskUri, device: str | None) -> TaskUri:
     """Give a chat model for GPUs a base of bfloat16. It is part of the name, because all parties need the same."""
     if not task.has_chats or not (device or "").startswith("cuda") or "base=" in task.tune or task.start_from:
         return task
-    return dataclasses.replace(task, tune=f"{task.tune or TUNINGS[0]}{',' if ':' in task.tune else ':'}base=bfloat16")
+    separator = "," if ":" in task.tune else ":"
+    return dataclasses.replace(task, tune=f"{task.tune or TUNINGS[0]}{separator}base=bfloat16")
 
 
 def find_data(what: str) -> Path | None:
@@ -207,6 +224,7 @@ def find_data(what: str) -> Path | None:
     is_task = what.partition(":")[0] in (*shipped_names(), "flower", "script", "data")
     if is_task or what.endswith(".py") or ".py:" in what:
         return None
+
     data = expand_path(what)
     if data.exists():
         return data
@@ -216,7 +234,11 @@ def find_data(what: str) -> Path | None:
 
 
 def name_task(own: OwnData, data: Path) -> TaskUri:
-    """Return the name of the task for the data. **Raises** UsageError if the schema is not beside it."""
+    """Return the name of the task for the data.
+
+    Raises:
+        UsageError: If the data does not exist, or the schema is not beside it.
+    """
     if not data.exists():
         near = suggest(data.name, [item.name for item in data.parent.iterdir()] if data.parent.is_dir() else [])
         raise UsageError(f"There is no file or folder {data}{near}")
@@ -225,6 +247,7 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
+
     chosen = {"schema": schema.name if schema else ""}
     model = name_model(own.model or "", data.parent)
     if own.start_from is not None:
@@ -238,7 +261,8 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
 def describe_task(own: OwnData, path: str, model: str, sample: Path | None) -> TaskUri:
     """Return the task with those options that name no files, for data like ``sample``.
 
-    **Raises** UsageError if they contradict each other.
+    Raises:
+        UsageError: If they contradict each other.
     """
     names = ("label", "event", "time", "partition_by", "group_by", "split_by", "class_weight", "text", "tune")
     chosen = {name: getattr(own, name) or "" for name in names}

@@ -35,7 +35,14 @@ from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 @dataclass(frozen=True)
 class RunningChain:
-    """A running chain to which members send requests. ``root`` is the directory of a local system, or None."""
+    """A running chain to which members send requests.
+
+    Attributes:
+        genesis: The genesis against which the ledgers' answers are checked.
+        kafka: The address of its Kafka.
+        ledgers: The addresses of its ledgers.
+        root: The directory of a local system, which has its members' keys, or None.
+    """
 
     genesis: Genesis
     kafka: str
@@ -43,15 +50,29 @@ class RunningChain:
     root: Path | None = None
 
     def read_state(self) -> ChainState:
-        """Return the newest certified state. **Raises** TransientError."""
+        """Return the newest certified state.
+
+        Raises:
+            TransientError: If no ledger answers with that state.
+        """
         with self.open_ledger() as ledger:
             return read_certified_state(self.genesis, ledger)
 
     def send(
         self, requests: Sequence[Request], is_accepted: Callable[[ChainState, Request], bool], timeout_s: float
     ) -> ChainState:
-        """Send requests until the chain has all of them; see ``send_requests``."""
-        with self._open_topic(get_topic_names(self.genesis)[1]) as updates, self.open_ledger() as ledger:
+        """Send requests until the chain has all of them, and return its state then.
+
+        Args:
+            requests: The signed requests.
+            is_accepted: Says whether a state contains a request.
+            timeout_s: The longest time to wait.
+
+        Raises:
+            TransientError: If the chain does not have them in time.
+        """
+        _, updates_name = get_topic_names(self.genesis)
+        with self._open_topic(updates_name) as updates, self.open_ledger() as ledger:
             return send_requests(self.genesis, ledger, updates, requests, is_accepted, timeout_s)
 
     def open_ledger(self) -> AbstractContextManager[LedgerClient]:
@@ -59,8 +80,13 @@ class RunningChain:
         return closing(LedgerClient(self.ledgers, find_tls()))
 
     def open_log(self) -> AbstractContextManager[KafkaTopic]:
-        """Context manager: the chain's log. Only validators' operators may write to it. **Raises** TransientError."""
-        return self._open_topic(get_topic_names(self.genesis)[0])
+        """Context manager: the chain's log. Only validators' operators may write to it.
+
+        Raises:
+            TransientError: If Kafka does not answer.
+        """
+        log_name, _ = get_topic_names(self.genesis)
+        return self._open_topic(log_name)
 
     def _open_topic(self, name: str) -> KafkaTopic:
         return KafkaTopic(find_kafka(self.kafka, "request"), name)
@@ -71,7 +97,9 @@ def find_running_chain(
 ) -> RunningChain:
     """Return the chain that the user means: a local system, or one that is given by its addresses.
 
-    **Raises** UsageError if the user gave neither or both, DataError if there is no system in the directory.
+    Raises:
+        UsageError: If the user gave neither or both.
+        DataError: If there is no system in the directory.
     """
     if root is not None and not (genesis_path or kafka or ledger):
         plan = load_plan(root)
@@ -102,15 +130,22 @@ request_options = stack(member_options, timeout_option(default=600.0, section=_C
 def load_members(
     chain: RunningChain, paths: Sequence[Path] | None, trainer: bytes | None, state: ChainState
 ) -> list[Identity]:
-    """Return the members that sign requests: the key files ``paths``, or else members of a local system.
+    """Return the members that sign requests.
 
-    These are the trainer with the public key ``trainer``, or all validators in force in ``state``. **Raises**
-    UsageError, DataError.
+    Args:
+        chain: Without ``paths``, it must be a local system, whose directory has the keys.
+        paths: The key files that the user gave. They are taken as they are.
+        trainer: The public key of the trainer to look for, or None for all validators in force.
+        state: Says which validators are in force.
+
+    Raises:
+        UsageError: If there is no such key, or a file holds none.
     """
     if paths:
         return [load_key_file(path) for path in paths]
     if chain.root is None:
         raise UsageError("Give the member's secret key with --key; keys are found by themselves only with --dir.")
+
     role = "validator" if trainer is None else "trainer"
     identities = [load_key_file(path) for path in sorted((chain.root / "nodes").glob(f"{role}-*/key"))]
     wanted = state.validators if trainer is None else (trainer,)

@@ -48,7 +48,11 @@ range_options = stack(option("--from", HEIGHT, "first height", "first"), option(
 
 
 def match_sizes(trainers: Sequence[bytes], given: str | None) -> dict[bytes, int]:
-    """Return the numbers of ``--sizes`` by the keys of ``--trainer``, or 0 for each. **Raises** UsageError."""
+    """Return the numbers of ``--sizes`` by the keys of ``--trainer``, or 0 for each.
+
+    Raises:
+        UsageError: If there is not one number for each key, or a key is repeated.
+    """
     if given in (None, NO_SIZES):
         return dict.fromkeys(trainers, 0)
     numbers = str(given).split(",")

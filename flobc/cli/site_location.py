@@ -57,10 +57,16 @@ class SiteLocation:
 
     @contextmanager
     def open(self) -> Iterator[SiteClient]:
-        """Context manager: yield the site's client. **Raises** UsageError, TransientError."""
+        """Context manager: yield the site's client.
+
+        Raises:
+            UsageError: If both a directory and a release are named, or the release is not a site's.
+            TransientError: If the site's pod cannot be reached.
+        """
         if self.release.name is None:
             yield _await_first_start(self.directory or Path.cwd())
             return
+
         if self.directory is not None:
             raise UsageError("--dir and --release both name a site; give one of them.")
         release = self.release.found
@@ -74,6 +80,7 @@ class SiteLocation:
 
 
 def _await_first_start(root: Path) -> SiteFiles:
+    """Return a site's files. If the site has never run, first give it time to write its overview."""
     files = SiteFiles(root)
     until_s = time.monotonic() + _STARTING_S
     while files.read(OVERVIEW) is None and (root / POLICY).exists() and time.monotonic() < until_s:
@@ -94,7 +101,11 @@ site_options = stack(
 
 
 def read_running(client: SiteClient) -> Overview:
-    """Return the overview of a running site, once it has read the board. **Raises** UsageError."""
+    """Return the overview of a running site, once it has read the board.
+
+    Raises:
+        UsageError: If the site does not run, or has not read the board in time.
+    """
     until_s = time.monotonic() + _ANSWER_S
     while True:
         overview = read_overview(client)
@@ -108,7 +119,11 @@ def read_running(client: SiteClient) -> Overview:
 
 
 def find_study(overview: Overview, name: str) -> StudyView:
-    """Return the study with this name. **Raises** UsageError if the site knows none."""
+    """Return the study with this name.
+
+    Raises:
+        UsageError: If the site knows none, or only one of another protocol version.
+    """
     study = overview.find_study(name)
     if study is None:
         for other in overview.other_versions:
@@ -120,14 +135,19 @@ def find_study(overview: Overview, name: str) -> StudyView:
 
 
 def find_studies(overview: Overview, name: str) -> list[StudyView]:
-    """Return the study with this name, or the studies of this series. **Raises** like ``find_study``."""
+    """Return the study with this name, or the studies of this series.
+
+    Raises:
+        UsageError: As for ``find_study``.
+    """
     return overview.list_studies(name) or [find_study(overview, name)]
 
 
 def copy_chain(client: SiteClient, name: str | None, folder: Path) -> Path:
     """Copy the chain of a study into a folder, and return its file. Without a name, take the newest study with one.
 
-    **Raises** UsageError if the site has no such chain.
+    Raises:
+        UsageError: If the site has no such chain.
     """
     overview = read_overview(client)
     studies = overview.studies if name is None else (find_study(overview, name),)
@@ -136,6 +156,7 @@ def copy_chain(client: SiteClient, name: str | None, folder: Path) -> Path:
             file = folder / f"{study.name}.flobc.zip"
             client.copy(f"{RESULTS}/{study.name}/{CHAIN}", file)
             return file
+
     lacking = "any study" if name is None else f"{name}, which is {studies[0].describe_stage()}"
     raise UsageError(
         f"{overview.name} has no chain of {lacking}; a site has one after it has finished a training. See: flobc study "
@@ -144,12 +165,21 @@ def copy_chain(client: SiteClient, name: str | None, folder: Path) -> Path:
 
 
 def await_site(client: SiteClient, describe_wait: Callable[[Overview], str], say: Callable[[str], None]) -> Overview:
-    """Return the overview once there is nothing to wait for, and ``say`` each new reason. **Raises** UsageError."""
+    """Return the overview once there is nothing to wait for.
+
+    Args:
+        client: The site's client.
+        describe_wait: Returns the reason to keep waiting, or an empty text.
+        say: Gets each reason once.
+
+    Raises:
+        UsageError: If the site stops running meanwhile.
+    """
     overview = read_overview(client)
-    said = set()
+    reported = set()
     while reason := describe_wait(overview):
-        if reason not in said and overview.is_running(int(time.time())):
-            said.add(reason)
+        if reason not in reported and overview.is_running(int(time.time())):
+            reported.add(reason)
             say(reason)
         time.sleep(_POLL_S)
         overview = read_running(client)
@@ -166,21 +196,27 @@ def leave_request(client: SiteClient, request: Request) -> str:
 def ask_site(client: SiteClient, request: Request) -> Overview:
     """Let the site carry out a request, and return its overview afterwards.
 
-    **Raises** UsageError if the site refuses, and TransientError if it does not answer.
+    Raises:
+        UsageError: If the site refuses, or ends before it answers.
+        TransientError: If it does not answer in time.
     """
     queue = get_queue(request)
     name = leave_request(client, request)
+
     until_s = time.monotonic() + _ANSWER_S
     try:
-        while name not in (overview := read_overview(client)).answers[queue]:
+        overview = read_overview(client)
+        while name not in overview.answers[queue]:
             if client.has_ended():
                 raise UsageError(f"The site {overview.name} has ended before it answered; {_START}")
             if time.monotonic() > until_s:
                 raise TransientError("The site does not answer; check it with flobc doctor and flobc study show.", 0.0)
             time.sleep(_POLL_S)
+            overview = read_overview(client)
     except BaseException:
         client.retract(queue, name)  # otherwise it could take effect days later
         raise
+
     if refusal := overview.answers[queue][name]:
         raise UsageError(f"{overview.name} refuses this, because {refusal.removesuffix('.')}.")
     return overview

@@ -30,7 +30,7 @@ from flobc.studies.rules.masked_sums import list_variations
 from flobc.studies.site.audit_log import describe_proposal
 from flobc.studies.site.directory import MODEL
 from flobc.studies.site.earlier_model import Origin, load_origin
-from flobc.studies.site.overview import Overview
+from flobc.studies.site.overview import Overview, StudyView
 from flobc.studies.site.proposal_disclosure import Sample, find_sample
 from flobc.studies.site.proposing import Terms, build_proposal, build_series, preview_figures
 from flobc.studies.site.public_files import copy_results, read_study
@@ -61,7 +61,22 @@ _REFUSED = {
 _PARAMETERS = [
     item for item in SERVICE_PARAMETERS if item.flag not in _REFUSED and item.name not in ("sizes", "known_to_differ")
 ]
-_COMMON = ("--dir", "--release", "--dataset", "--purpose", "--label", "--schema", "--rounds", "--dp-epsilon")
+_COMMON = (
+    "--dir",
+    "--release",
+    "--dataset",
+    "--purpose",
+    "--label",
+    "--schema",
+    "--rounds",
+    "--dp-epsilon",
+    "--sites",
+    "--hold-out",
+    "--leave-one-site-out",
+    "--start-from",
+    "--where",
+    "--dry-run",
+)
 _TERMS = "the study"
 _DATASET = text("a name", metavar="DATASET")
 
@@ -78,26 +93,44 @@ def _read_terms(
     with explaining("The study cannot be proposed"):
         validate_names(name)
         validate_text("its purpose", terms["purpose"])
-    pairs = [item.partition("=") for item in sizes.split(",")] if sizes else []
+
     return Terms(
         name=name,
         deadline_s=int(time.time()) + answer_within // 1000,
         sites=tuple(sites.split(",")) if sites else (),
         known_to_differ=() if known_to_differ in (None, NO_TRAINERS) else tuple(str(known_to_differ).split(",")),
         held_out=tuple(sorted(set(hold_out.split(",")))) if hold_out else (),
-        sizes=None
-        if sizes == NO_SIZES
-        else {site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs},
+        sizes=_read_sizes(sizes),
         **terms,
     )
+
+
+def _read_sizes(given: str | None) -> dict[str, int] | None:
+    """Return the numbers of ``--sizes`` by site, or None for ``--sizes none``."""
+    if given == NO_SIZES:
+        return None
+    if not given:
+        return {}
+    pairs = (item.partition("=") for item in given.split(","))
+    return {site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs}
 
 
 _terms_options = bundle(
     "terms",
     _read_terms,
     (
-        *("name", "dataset", "purpose", "sites", "hold_out", "min_sites", "min_validators", "sizes", "known_to_differ"),
-        *("compare_alone", "keep_updates", "answer_within"),
+        "name",
+        "dataset",
+        "purpose",
+        "sites",
+        "hold_out",
+        "min_sites",
+        "min_validators",
+        "sizes",
+        "known_to_differ",
+        "compare_alone",
+        "keep_updates",
+        "answer_within",
     ),
     argument("name", NAME),
     option("--dataset", _DATASET, "the name of the sites' data set", required=True, section=_TERMS),
@@ -144,7 +177,7 @@ _terms_options = bundle(
 
 
 @command(
-    common=(*_COMMON, "--sites", "--hold-out", "--leave-one-site-out", "--start-from", "--where", "--dry-run"),
+    common=_COMMON,
     refused=_REFUSED,
     example='study propose relapse --dataset patients --label relapse --purpose "Predict a relapse" --dir north',
 )
@@ -187,6 +220,9 @@ def propose(
     terms = dataclasses.replace(terms, is_training=rounds != 0)
     _validate_design(terms, given, is_series=leave_one_site_out)
     _validate_task(task, own)
+    if rounds:
+        given = {**given, "rounds": rounds}
+
     with location.open() as client:
         overview = read_running(client)
         sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
@@ -194,24 +230,19 @@ def propose(
         # An earlier model says itself which kind of data it reads.
         chosen = task or describe_task(own, terms.dataset, own.model or "", None if own.start_from else sample.path)
         origin = None if own.start_from is None else _find_origin(client, overview, own.start_from)
-        asked = (
-            overview.federation.newest,
-            terms,
-            chosen,
-            {**given, "rounds": rounds} if rounds else given,
-            sample,
-            origin,
-        )
-        proposals = build_series(*asked) if leave_one_site_out else [build_proposal(*asked)]
+
+        version = overview.federation.newest
+        if leave_one_site_out:
+            proposals = build_series(version, terms, chosen, given, sample, origin)
+        else:
+            proposals = [build_proposal(version, terms, chosen, given, sample, origin)]
         _require_room(overview, terms.name, proposals)
+
         if dry_run:
             _print_dry_run(overview, proposals, sample, console)
             return
-        for proposal in proposals:
-            overview = ask_site(client, proposal)
-        views = [find_study(overview, proposal.name) for proposal in proposals]
-        for title, value in show_weights(read_study(client, overview, views[0])) if len(views) == 1 else ():
-            console.say(f"{title}: {value}")
+        views = _publish(client, proposals, console)
+
     for clause in (*list_variations(proposals[0]), *views[0].conflicts):
         console.warn(f"Stewards must decide about this study, because {clause}.")
     hint = (
@@ -221,9 +252,22 @@ def propose(
     console.answer(describe_views(views), compute_review_digest(views).hex(), hint=hint)
 
 
+def _publish(client: SiteClient, proposals: list[Proposal], console: Console) -> list[StudyView]:
+    """Let the site publish one or more proposals, and return its views of them. Of a single one, say the weights."""
+    for proposal in proposals:
+        overview = ask_site(client, proposal)
+    views = [find_study(overview, proposal.name) for proposal in proposals]
+
+    if len(views) == 1:
+        for title, value in show_weights(read_study(client, overview, views[0])):
+            console.say(f"{title}: {value}")
+    return views
+
+
 def _validate_design(terms: Terms, given: Given, *, is_series: bool) -> None:
     if is_series and terms.held_out:
         raise UsageError("--leave-one-site-out holds out each site in turn; leave out --hold-out.")
+
     of_training = {
         "--leave-one-site-out": is_series,
         "--hold-out": terms.held_out,
@@ -240,19 +284,21 @@ def _validate_design(terms: Terms, given: Given, *, is_series: bool) -> None:
 
 
 def _require_room(overview: Overview, name: str, proposals: list[Proposal]) -> None:
-    """Check now what the board would refuse, so that no half of a series is published. **Raises** UsageError."""
+    """Check now what the board would refuse, so that no half of a series is published."""
     for taken in dict.fromkeys((name, *(proposal.name for proposal in proposals))):
         if any(view.stage != "cancelled" for view in overview.list_studies(taken)):
             raise UsageError(f"There is already a study {taken}; choose another name.")
+
     waiting = sum(view.stage == "proposed" and view.proposer == overview.name for view in overview.studies)
     if waiting + len(proposals) > MAX_OPEN_PROPOSALS:
         raise UsageError(f"{overview.name} would have more than {MAX_OPEN_PROPOSALS} open proposals; stop some.")
 
 
 def _find_origin(client: SiteClient, overview: Overview, given: Path) -> Origin:
-    """Return the model in a folder, or else that of the study with this name. **Raises** FlobcError."""
+    """Return the model in a folder, or else that of the study with this name."""
     if given.exists():
         return load_origin(given / MODEL if is_study_folder(given) else given, overview.federation.id)
+
     view = find_study(overview, given.name)
     if not view.files:
         raise UsageError(f"{overview.name} has no model of {view.name}; propose this at a site that has finished it.")
@@ -265,25 +311,29 @@ def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample
     proposal = proposals[0]
     content = describe_proposal(proposal)
     figures = preview_figures(proposal, sample) if overview.name in proposal.sites else None
-    hint = "Nothing was published. Without --dry-run, all members and Kafka's operator can read the proposal."
+
     data = {"names": [each.name for each in proposals], "sites": proposal.sites, **content}
     fields = [
         ("study", ", ".join(data["names"])),
         ("purpose", proposal.purpose),
         ("invites", ", ".join(proposal.sites)),
     ]
-    console.answer({**data, "figures": figures and figures.model_dump(mode="json")}, (*fields, *show_design(proposal)))
+    data["figures"] = None if figures is None else figures.model_dump(mode="json")
+    console.answer(data, (*fields, *show_design(proposal)))
+
     if not console.json:
         for name, source in list_sources(proposal).items():
-            print(f"\n{name}:", *(f"  {show_text(line.expandtabs())}" for line in source.splitlines()), sep="\n")
+            print(f"\n{name}:")
+            for line in source.splitlines():
+                print(f"  {show_text(line.expandtabs())}")
         if figures is not None:
             print(f"\nIf {overview.name} consents, its report says about its patients:")
             print_fields(tuple(show_figures(figures)))
-    console.say(hint)
+    console.say("Nothing was published. Without --dry-run, all members and Kafka's operator can read the proposal.")
 
 
 def _validate_task(task: str | None, own: OwnData) -> None:
-    """Check that the options for the user's data fit a study and its task. **Raises** UsageError."""
+    """Check that the options for the user's data fit a study and its task."""
     if own.data is not None and not own.data.exists():
         raise UsageError(f"There is no file or folder {own.data}; check the path.")
     if own.partition_by:
@@ -292,6 +342,7 @@ def _validate_task(task: str | None, own: OwnData) -> None:
         raise UsageError("A proposal carries no pretrained model; name one of the hub, or load your own in a TASK.")
     if own.start_from and own.schema:
         raise UsageError("The earlier model decides --schema; leave it out.")
+
     if task is None:
         return
     for name, value in dataclasses.asdict(own).items():

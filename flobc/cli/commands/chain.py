@@ -6,7 +6,8 @@ import dataclasses
 import json
 import shlex
 import sys
-from contextlib import AbstractContextManager, closing, nullcontext
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -92,54 +93,58 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
     """
     if only is not None and (first, last) != (None, None):
         raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
+
     reader = location.open_for_command()
     if only is not None:
         first = last = require_height(only, "--height", reader.height)
     first, last = require_range(first, last, reader.height)
+
     annotations = read_annotations(reader)
     stored = (read_certified_block(reader, height) for height in range(first, last + 1))
     described = (describe_with_names(reader.genesis, block, annotations) for block in stored)
     if console.json:
         for block in described:
             print(json.dumps(block), flush=True)
-    elif only is not None:
+        return
+
+    if only is not None:
         print_block(next(described))
     else:
         print_table(list_block_titles(reader.genesis.metric_name), map(describe_row, described))
-    if not console.json:
-        console.say(BLOCK_LEGEND)
+    console.say(BLOCK_LEGEND)
 
 
 def describe_with_names(genesis: Genesis, block: Block, annotations: Annotations) -> dict[str, Any]:
     """Return a block as JSON data. Each decision on a trainer with a name also has ``trainer_name``."""
     described: dict[str, Any] = describe_block(genesis, block)
-    for item in (item for outcome in _OUTCOMES for item in described[outcome]):
-        if name := annotations.names.get(bytes.fromhex(item["trainer"])):
-            item["trainer_name"] = name
+    for decision in _list_decisions(described):
+        if name := annotations.names.get(bytes.fromhex(decision["trainer"])):
+            decision["trainer_name"] = name
     return described
+
+
+def _list_decisions(block: dict[str, Any]) -> list[dict[str, Any]]:
+    return [decision for outcome in _OUTCOMES for decision in block[outcome]]
 
 
 def print_block(block: dict[str, Any]) -> None:
     """Print one block with its decisions."""
     print_fields(describe_fields({name: value for name, value in block.items() if name not in _OUTCOMES}))
     print()
-    print_table(
-        _DECISION_TITLES,
-        (
-            (
-                item["update"][:16],
-                item.get("trainer_name", item["trainer"][:8]),
-                str(item["base_height"]),
-                str(item["k"]),
-                show_share(item["score"]),
-                item["reason"],
-                str(item["staleness"]),
-                show_share(item["weight"]),
-                item["explanation"],
-            )
-            for name in _OUTCOMES
-            for item in block[name]
-        ),
+    print_table(_DECISION_TITLES, map(_list_decision_cells, _list_decisions(block)))
+
+
+def _list_decision_cells(decision: dict[str, Any]) -> tuple[str, ...]:
+    return (
+        decision["update"][:16],
+        decision.get("trainer_name", decision["trainer"][:8]),
+        str(decision["base_height"]),
+        str(decision["k"]),
+        show_share(decision["score"]),
+        decision["reason"],
+        str(decision["staleness"]),
+        show_share(decision["weight"]),
+        decision["explanation"],
     )
 
 
@@ -160,34 +165,49 @@ def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, c
     height = reader.height
     annotations = read_annotations(reader)
     until = find_end(until, path, height, annotations.rounds)
-    if path is not None and (until is None or height < until) and not describe_run(path, reader.genesis)["running"]:
+    has_to_wait = until is None or height < until
+    if path is not None and has_to_wait and not describe_run(path, reader.genesis)["running"]:
         console.say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")
-    if not console.json:
-        console.say("A block's loss and metric are those of the previous block's model, on the validators' data.")
-    titles = list_block_titles(show_text(reader.genesis.metric_name))
-    is_live = not (console.json or is_plain(sys.stdout))
-    if is_live:
-        from flobc.cli.progress import WINDOW, LiveWatch  # noqa: PLC0415 - loads rich, which only a terminal needs
-    elif not console.json:
+
+    def follow(earlier_blocks: int) -> Iterator[dict[str, Any]]:
+        return _follow_with_names(reader, max(reader.first, height - earlier_blocks + 1), until, annotations)
+
+    if console.json:
+        for block in follow(LAST_BLOCKS):
+            print(json.dumps(block), flush=True)
+        return
+
+    console.say("A block's loss and metric are those of the previous block's model, on the validators' data.")
+    if is_plain(sys.stdout):
+        titles = list_block_titles(show_text(reader.genesis.metric_name))
         print_row(titles, titles)
-    first = max(reader.first, height - (WINDOW if is_live else LAST_BLOCKS) + 1)
-    watching: AbstractContextManager[LiveWatch | None] = LiveWatch() if is_live else nullcontext()
+        for block in follow(LAST_BLOCKS):
+            print_row(describe_row(block), titles)
+        return
+
+    from flobc.cli.progress import WINDOW, LiveWatch  # noqa: PLC0415 - loads rich, which only a terminal needs
+
+    with LiveWatch() as live:
+        for block in follow(WINDOW):
+            live.show(block, is_new=block["height"] > height, tests=reader.read_tests())
+
+
+def _follow_with_names(
+    reader: ChainReader, first: int, until: int | None, annotations: Annotations
+) -> Iterator[dict[str, Any]]:
+    """Yield the blocks from ``first`` on as JSON data, and wait for new ones."""
     looked_up: set[bytes] = set()
-    with watching as live:
-        for block in reader.follow_blocks(first):
-            if unnamed := {item.trainer for item in block.body.decisions} - annotations.names.keys() - looked_up:
-                looked_up |= unnamed
-                with closing(reader.reopen()) as newest:
-                    annotations = dataclasses.replace(annotations, names=read_names(newest))
-            shown = describe_with_names(reader.genesis, block, annotations)
-            if live is not None:
-                live.show(shown, block.height > height, reader.read_tests())
-            elif console.json:
-                print(json.dumps(shown), flush=True)
-            else:
-                print_row(describe_row(shown), titles)
-            if until is not None and block.height >= until:
-                break
+    for block in reader.follow_blocks(first):
+        # A trainer that joined after the start has its name only in a newer state. Each is looked up once.
+        unnamed = {decision.trainer for decision in block.body.decisions} - annotations.names.keys() - looked_up
+        if unnamed:
+            looked_up |= unnamed
+            with closing(reader.reopen()) as newest:
+                annotations = dataclasses.replace(annotations, names=read_names(newest))
+
+        yield describe_with_names(reader.genesis, block, annotations)
+        if until is not None and block.height >= until:
+            return
 
 
 def find_end(until: int | None, path: Path | None, height: int, rounds: int | None) -> int | None:
@@ -195,7 +215,9 @@ def find_end(until: int | None, path: Path | None, height: int, rounds: int | No
 
     An export ends at its newest block, ``height``, and a study after its ``rounds``.
     """
-    last = None if path is None else height if path.is_file() else find_last_height(path)
+    last = None
+    if path is not None:
+        last = height if path.is_file() else find_last_height(path)
     return min(filter(None, (until, last, rounds)), default=None)
 
 
@@ -221,6 +243,7 @@ def contribution(
         first, last = require_range(first, last, reader.height)
         statement = read_statement(reader, first, last, progress)
         annotations = read_annotations(reader, location.path)
+
     if statement.missing and console.json:
         console.warn(describe_range(statement))
     rows = [list_cells(item, annotations.get_name(item.trainer)) for item in statement.contributions]
@@ -249,27 +272,30 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
         raise UsageError(
             "A report needs the chain's log, which ledgers do not have; use flobc explorer, or an archive."
         )
+
     if root is None or location.release.name:
         name = str(location.release.name)
-        source = [*filter(None, [location.given]), "--release", name]
+        source = [location.given, "--release", name] if location.given else ["--release", name]
         out = out or Path(f"{location.given or name}-report")
     else:
         source = [root.name]
         out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
+
     with closing(location.open_with_log()) as reader, show_steps("reading", console) as progress:
         facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
         summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
     write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *source]))
-    last = next((row.test for row in reversed(summary.blocks) if row.test), {})
+
+    last_test = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {
         "page": str(out / "report.html"),
         "report": str(out / "report.md"),
         "height": len(summary.blocks),
         "head": summary.head,
     }
-    console.answer(data | describe_test(last))
+    console.answer(data | describe_test(last_test))
 
 
 @chain.command(example="chain export --out chain.flobc.zip")
@@ -298,23 +324,19 @@ def export(
     check_parent_folder(out)
     reader = load_decryption_keys(location.open_for_command(with_log=True), key_file, secrets)
     find_study(reader)  # an invalid proof is not passed on
+
     with show_steps("exporting", console) as progress:
         try:
-            export_chain(
-                reader,
-                out,
-                payloads=payloads,
-                readable=readable,
-                progress=progress,
-                force=force,
-            )
+            export_chain(reader, out, payloads=payloads, readable=readable, progress=progress, force=force)
         except NotFoundError as error:
             raise UsageError(str(error)) from error
+
     if location.addresses and not reader.has_log:
         console.warn(
             "Ledgers have neither the log nor the updates, so the file has only blocks and models, and flobc verify "
             "can check only their certificates."
         )
+
     size = out.stat().st_size
     data = {"out": str(out), "height": reader.height, "bytes": size}
     console.answer(data, (("written", out), ("height", reader.height), ("bytes", size)))
@@ -339,6 +361,7 @@ def append_to_archive(
     store = open_object_store(out)
     with closing(open_source(location, kafka, genesis_path)) as source, show_steps("archiving", console) as progress:
         report = archive_chain(source, store, payloads=payloads, progress=progress)
+
     for warning in describe_losses(report):
         console.warn(warning)
     data = {
@@ -374,13 +397,20 @@ def describe_losses(report: ArchiveReport) -> list[str]:
 
 
 def open_source(location: ChainLocation, kafka: str | None, genesis_path: Path | None) -> ChainReader:
-    """Open the chain to archive. **Raises** UsageError, DataError, TransientError."""
+    """Open the chain to archive.
+
+    Raises:
+        UsageError: If no chain is named, or the options do not fit its kind.
+        DataError: If the chain or the genesis cannot be read.
+        TransientError: If the ledgers or Kafka do not answer.
+    """
     if location.given is None and location.release.name is None:  # the newest run would end up in another's archive
         raise UsageError("flobc chain archive needs PATH or --release; see: flobc chain archive --help")
     if not location.addresses:
         if kafka is not None or genesis_path is not None:
             raise UsageError("--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as PATH.")
         return location.open()
+
     from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415 - needs the extra services
     from flobc.runtime.settings import find_kafka  # noqa: PLC0415
 

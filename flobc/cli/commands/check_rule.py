@@ -28,7 +28,12 @@ def check_rule(rule: str, kind: str, console: Console) -> None:
     This command is provisional: a minor release may change it.
     """
     found = rule_check.check_rule(rule, kind)
-    results = [(each, f"differs: {found.problems[each]}" if each in found.problems else "same") for each in found.tried]
-    console.answer(dataclasses.asdict(found), [("rule", found.name), *results, ("fingerprint", found.fingerprint)])
+
+    fields = [("rule", found.name)]
+    for trial in found.tried:
+        fields.append((trial, f"differs: {found.problems[trial]}" if trial in found.problems else "same"))
+    fields.append(("fingerprint", found.fingerprint))
+    console.answer(dataclasses.asdict(found), fields)
+
     if found.problems:
         raise FlobcError(f"The rule {rule} is not fit for validators on several machines; see `flobc docs plugins`.")

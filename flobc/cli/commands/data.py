@@ -82,8 +82,8 @@ def describe(
     require_unused(out, statistics)
     is_partial = statistics is not None and out is None
     data_options = DataOptions(
-        label or "",
-        partition_by or "",
+        label=label or "",
+        partition_by=partition_by or "",
         group_by=group_by or "",
         split_by=split_by or "",
         drop=drop,
@@ -106,8 +106,11 @@ def _describe_table(
     if loaded.training is None or loaded.rows is None:
         raise UsageError(f"{file} is not a table; only tables need a schema.")
     encoding = read_encoding(loaded.encoding, str(file))
+
+    # Before any file is written, so that a refusal leaves none behind.
     if statistics is not None:
         require_frequent_codes(encoding, loaded.rows.whole, loaded.training)
+
     if out is not None:
         write_json(out, loaded.encoding)
         console.say(f"{out} has exact numbers and rare values; to describe private data to others, use --statistics.")
@@ -118,6 +121,7 @@ def _describe_table(
                 f"{statistics} names classes of fewer than {FEWEST_PERSONS} persons ({', '.join(rare)}); merge or "
                 "remove them before you share it."
             )
+
     description = {"notes": list(loaded.notes), "warnings": warnings, "schema": loaded.encoding}
     console.answer(description, "\n".join(loaded.notes), build_column_table(encoding))
     for warning in warnings:
@@ -135,6 +139,7 @@ def merge(files: tuple[Path, ...], out: Path, console: Console) -> None:
     require_unused(out)
     encoding, warnings = merge_statistics(files)
     write_json(out, encoding.to_json())
+
     merged = {"warnings": warnings, "schema": encoding.to_json()}
     console.answer(merged, (("written", out),), build_column_table(encoding))
     for warning in warnings:
@@ -178,6 +183,7 @@ def split(
     column = partition_by or ""
     path = expand_path(source)
     scheme = parse_scheme(partition or ("groups" if column else "iid"))
+
     if path.suffix.lower() in (*TABLES, CHAT_FILE):
         data_options = DataOptions(label, column, group_by=group_by or "")
         split_file = split_table if path.suffix.lower() in TABLES else split_chats
@@ -187,6 +193,7 @@ def split(
         raise UsageError(f"{path.name} has no columns with names, so leave {unfit} out.")
     else:
         manifest = split_to_directory(read_source(source, label, data_dir), out, parties, scheme, seed)
+
     files = [{"file": party.file, "examples": party.examples, "sha256": party.digest} for party in manifest.parties]
     description = {"out": str(out), "scheme": manifest.scheme, "seed": manifest.seed, "parties": files}
     shown = (("written", out), ("scheme", manifest.scheme), ("manifest", out / MANIFEST_NAME))
@@ -195,7 +202,12 @@ def split(
 
 
 def read_source(source: str, label: str, data_dir: Path | None) -> Examples:
-    """Return the examples in a file, or the training data of a task. **Raises** DataError, UsageError."""
+    """Return the examples in a file, or the training data of a task.
+
+    Raises:
+        DataError: If the data cannot be read.
+        UsageError: If ``source`` is neither a file nor a task.
+    """
     path = expand_path(source)
     if path.suffix == ".npz" or path.exists():
         return read_examples(path, label)
@@ -217,13 +229,12 @@ def fetch(name: str, data_dir: Path | None, console: Console) -> None:
 def list_data_sets(data_dir: Path | None, console: Console) -> None:
     """List the public data sets, and say which are on this machine."""
     directory = data_dir or get_data_directory()
-    sources = {name: [mirror.url] for name, mirror in SOURCES.items()}
-    folders = {name: find_image_set(name, directory) or directory / name for name in sources}
-    sets = [
-        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": urls}
-        for name, urls in sources.items()
-    ]
-    rows = [[show_value(item[name]) for name in ("name", "present", "sources")] for item in sets]
+    data_sets = []
+    for name, mirror in SOURCES.items():
+        folder = find_image_set(name, directory) or directory / name
+        data_sets.append({"name": name, "present": folder.is_dir(), "path": str(folder), "sources": [mirror.url]})
+
+    titles = ("name", "present", "sources")
+    rows = [[show_value(data_set[title]) for title in titles] for data_set in data_sets]
     hint = f"Data sets are stored in {directory}; digits and synthetic need no files."
-    description = {"directory": str(directory), "data_sets": sets}
-    console.answer(description, table=(("name", "present", "sources"), rows), hint=hint)
+    console.answer({"directory": str(directory), "data_sets": data_sets}, table=(titles, rows), hint=hint)

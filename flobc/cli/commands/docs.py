@@ -37,12 +37,17 @@ def docs(page: str | None, section: str | None, console: Console) -> None:
 
 
 def read_page(name: str, section: str | None = None) -> str:
-    """Return a page or a section as Markdown, with commands in place of links. **Raises** UsageError."""
+    """Return a page or a section as Markdown, with commands in place of links.
+
+    Raises:
+        UsageError: If there is no such page or section.
+    """
     pages = {get_page_name(path): path for path in list_pages()}
     if not pages:
         raise UsageError(f"The documentation is missing from {PACKAGE_DATA}; install FLoBC again.")
     if name not in pages:
         raise UsageError(f"There is no page {name!r}{suggest(name, pages)} `flobc docs` lists the pages.")
+
     content = pages[name].read_text(encoding="utf-8")
     if section is not None:
         sections = _split_sections(content)
@@ -74,8 +79,10 @@ def _split_sections(content: str) -> dict[str, str]:
 
 
 def _describe_link(page: Path, link: re.Match[str]) -> str:
+    """Return a link of a page as its label, followed by the command or the file that shows its target."""
     if link["label"] is None:
         return link[0]
+
     target = Path(os.path.normpath(page.parent / (link["file"] or page.name)))  # resolve() would follow symbolic links
     name = target.relative_to(PACKAGE_DATA)
     if target.parent == PACKAGE_DATA or not target.exists():

@@ -53,7 +53,7 @@ def doctor(
     """
     if not (root or release.name or kafka or redis or ledger) and Path(SECRETS).exists():
         root = Path.cwd()  # as for the other commands of a site
-    findings = []
+
     results: Iterable[CheckResult]
     if release.name:
         if root or kafka or redis or ledger or genesis_path:
@@ -66,10 +66,14 @@ def doctor(
     else:
         target = read_target(root, kafka, redis, ledger, genesis_path)
         results = examine(dataclasses.replace(target, rounds=rounds or target.rounds))
+
+    # Each finding is printed at once, because a server that does not answer delays the next one.
+    findings = []
     for finding in results:
         findings.append(finding)
         if not console.json and not (console.quiet and finding.level == "ok"):
             print(describe(finding), flush=True)
+
     problems = sum(finding.level == "problem" for finding in findings)
     if console.json:
         console.answer({"problems": problems, "findings": [dataclasses.asdict(finding) for finding in findings]})
@@ -95,7 +99,11 @@ def _examine_site(location: SiteLocation, rounds: int | None) -> list[CheckResul
 def read_target(
     root: Path | None, kafka: str | None, redis: str | None, ledger: str | None, genesis_path: Path | None
 ) -> DoctorTarget:
-    """Return the servers to examine. **Raises** UsageError if none is named."""
+    """Return the servers to examine.
+
+    Raises:
+        UsageError: If none is named.
+    """
     given: dict[str, Any] = {
         "kafka": kafka,
         "redis": redis,
@@ -104,6 +112,7 @@ def read_target(
     }
     if root is None and all(given[name] is None for name in ("kafka", "redis", "ledgers")):
         raise UsageError("flobc doctor needs something to check: --dir, --release, --kafka, --redis or --ledger.")
+
     target = DoctorTarget() if root is None else find_target(root)
     return dataclasses.replace(target, **{name: value for name, value in given.items() if value is not None})
 

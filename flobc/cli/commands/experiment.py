@@ -66,16 +66,17 @@ def experiment(
         titles = {name: load_experiment(str(path)).experiment.title for name, path in list_experiments().items()}
         console.answer({"experiments": titles}, table=(("experiment", "about"), titles.items()))
         return
+
     experiment_file = load_experiment(name)
     if is_listing:
-        names = [
-            trial.name for trial in list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
-        ]
+        trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
+        names = [trial.name for trial in trials]
         console.answer({"experiment": experiment_file.name, "trials": names}, "\n".join(names))
         return
+
     from flobc.research.experiments.runner import RunOptions, build_command, run_experiment  # noqa: PLC0415 - needs matplotlib
 
-    # keep results of --quick apart from full results
+    # Results of --quick stay apart from full results.
     folder = f"{experiment_file.name}-quick" if quick else experiment_file.name
     directory = out or get_data_home() / "experiments" / folder
     options = RunOptions(overrides, only, workers or os.cpu_count() or 1, build_command(name, overrides, only))
@@ -85,6 +86,7 @@ def experiment(
     except KeyboardInterrupt:
         console.say(f"Stopped; finished trials are in {directory}, and the same command continues from there.")
         raise
+
     print_summary(experiment_file, directory, summary, console)
     if summary.failures:
         raise click.exceptions.Exit(EXIT_FAILED)
@@ -105,9 +107,11 @@ def print_summary(
     if not console.json:
         for verdict in summary.verdicts:
             print(f"{verdict.outcome}: {verdict.claim.claim} Here: {verdict.explanation}.")
-    fields = [
+
+    fields: list[tuple[str, object]] = [
         ("trials", f"{summary.trials - summary.missing} of {summary.trials}"),
         ("report", directory / "report.md"),
-        *([("failed", len(summary.failures))] if summary.failures else []),
     ]
+    if summary.failures:
+        fields.append(("failed", len(summary.failures)))
     console.answer(data, fields)

@@ -41,6 +41,7 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
             "--genesis is only for chains that ledgers serve. A directory or an export contains its genesis; leave "
             "--genesis out."
         )
+
     if is_stewards_page:
         _show_site(SiteLocation(None, location.release), host, port, console)
     elif location.path is not None and (location.path / POLICY).exists():

@@ -61,17 +61,21 @@ def new(
     out = out or Path(f"{name}.json")
     members = [load_document(Card, path) for path in cards]
     with explaining("The federation cannot be founded"):
-        made = build_federation_file(name, kafka, members, "" if kafka_ca is None else _read_authority(kafka_ca))
+        authority = "" if kafka_ca is None else _read_authority(kafka_ca)
+        made = build_federation_file(name, kafka, members, authority)
+
     if out.exists():
         raise UsageError(f"{out} exists already, and a federation is never overwritten; choose another --out.")
     with writing(out):
         write_atomically(out, [encode_document(made)])
+
     names = [card.name for card in made.first.cards]
     if get_quorum(len(names)) == len(names):
         console.warn(
             "With fewer than four members, each change needs all of them. If one key is lost or stolen, no card can "
             "be replaced again. Back up each site's directory, or add members; a member needs no data set."
         )
+
     sizes = "".join(f"The {title}: {shown}. " for title, shown in _show_sizes(made.first))
     hint = (
         f"{sizes}Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the phone. Each "
@@ -108,6 +112,7 @@ def show(file: Path | None, location: SiteLocation, console: Console) -> None:
             validate_federation(known, known.id)
         _print_federation(known, (), {}, console)
         return
+
     with location.open() as client:
         overview = read_overview(client)
     if not overview.is_running(int(time.time())):
@@ -126,6 +131,7 @@ def change(add: tuple[Path, ...], remove: tuple[str, ...], location: SiteLocatio
     """
     if not add and not remove:
         raise UsageError("flobc federation change needs --add or --remove.")
+
     cards = [load_document(Card, path) for path in add]
     with location.open() as client:
         current = read_running(client).federation.newest
@@ -147,10 +153,8 @@ def approve(digest: str, location: SiteLocation, console: Console) -> None:
     Check each new size too, because it sets the weight of its site in all later studies.
     """
     with location.open() as client:
-        changes = read_running(client).changes
-        version = next(
-            (item.version for item in changes if compute_digest(item.version).hex().startswith(digest)), None
-        )
+        pending = (change.version for change in read_running(client).changes)
+        version = next((each for each in pending if compute_digest(each).hex().startswith(digest)), None)
         if version is None:
             raise UsageError(f"No change with the digest {digest} waits for approvals; see: flobc federation show")
         _print_members(ask_site(client, version), console)
@@ -179,15 +183,16 @@ def _print_federation(
         "presence": {name: asdict(member) for name, member in members.items()},
         "changes": changes,
     }
+
     fields = [(name.replace("_", " "), data[name]) for name in ("name", "id", "version", "version_digest", "kafka")]
     fields += _show_sizes(current)
     for name, member in members.items():
-        fields.append(
-            (f"site {name}", f"{member}, with {member.describe_release()}" if member.software else str(member))
-        )
+        presence = f"{member}, with {member.describe_release()}" if member.software else str(member)
+        fields.append((f"site {name}", presence))
     for item in changes:
         approvals = f"approved by {', '.join(item['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
         fields.append((f"change {item['digest'][:SHORT_DIGITS]}", f"{'; '.join(item['effects'])}; {approvals}"))
+
     hint = "Approve a change with: flobc federation approve DIGEST" if changes else ""
     console.answer(data, fields, _build_table(current), hint)
 
@@ -216,15 +221,28 @@ def _build_table(version: FederationVersion) -> Table:
 def _describe_change(current: FederationVersion, change: PendingChange) -> dict[str, Any]:
     """Return all that a version changes. Its author may be a dishonest member."""
     version = change.version
-    before = {card.name: card for card in current.cards}
-    effects = [f"removes {name}" for name in before if all(card.name != name for card in version.cards)]
+    old_cards = {card.name: card for card in current.cards}
+    new_names = {card.name for card in version.cards}
+    effects = [f"removes {name}" for name in old_cards if name not in new_names]
+
     for card in version.cards:
-        if (old := before.get(card.name)) != card:
-            verb = "adds" if old is None else "renews the card of" if old.key == card.key else "REPLACES THE KEY of"
-            details = f"key {card.key.hex()[:SHORT_DIGITS]}, address {card.address or 'none'}"
-            effects.append(f"{verb} {card.name} ({details}, data sets {', '.join(card.sizes) or 'none'})")
+        old_card = old_cards.get(card.name)
+        if old_card == card:
+            continue
+        if old_card is None:
+            verb = "adds"
+        elif old_card.key == card.key:
+            verb = "renews the card of"
+        else:
+            verb = "REPLACES THE KEY of"
+        details = f"key {card.key.hex()[:SHORT_DIGITS]}, address {card.address or 'none'}"
+        effects.append(f"{verb} {card.name} ({details}, data sets {', '.join(card.sizes) or 'none'})")
+
     old_sizes = _list_sizes(current)
     for name, sizes in _list_sizes(version).items():
-        if sizes != old_sizes.get(name) and any((*sizes.values(), *old_sizes.get(name, {}).values())):
+        before = old_sizes.get(name, {})
+        is_stated = any(sizes.values()) or any(before.values())
+        if is_stated and sizes != before:
             effects.append(f"the sizes of {name} become {show_shares(sizes)}")
+
     return {"digest": compute_digest(version).hex(), "effects": effects, "approved_by": list(change.approvers)}

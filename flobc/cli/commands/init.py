@@ -96,6 +96,7 @@ def init(folder: Path | None, example: str | None, console: Console) -> None:
         next_step = _write_project(folder)
     else:
         raise UsageError("flobc init needs FOLDER or --example; see: flobc init --help")
+
     files = sorted(str(file.relative_to(folder)) for file in folder.rglob("*") if file.is_file())
     hint = f"Continue with: cd {shlex.quote(str(folder))} && {next_step}"
     console.answer({"directory": str(folder), "files": files}, str(folder), hint=hint)

@@ -35,6 +35,7 @@ def tasks(console: Console) -> None:
         data.append({"name": task.name, "parameters": size, "training": dataclasses.asdict(training)})
         optimizer = f"{training.optimizer} {training.learning_rate:g}"
         rows.append((task.name, f"{size:,}", optimizer, str(training.batch_size), str(training.epochs or "-")))
+
     hint = (
         "For another model, append :mlp or :softmax to digits, mnist or fashion-mnist, or :resnet18 to the last two. "
         "Name your own task as mine.py or package.module:object. To train on your own table or images, use --data."
@@ -46,16 +47,15 @@ def tasks(console: Console) -> None:
 @listing.command()
 def presets(console: Console) -> None:
     """Show the value of each parameter in each preset."""
-    values = {
-        name: {
-            PARAMETERS[key].flag: PARAMETERS[key].show(value)
-            for key, value in list_preset_values(name).items()
-            if key != "preset"
-        }
-        for name in PRESETS
-    }
+    values = {name: _show_preset(name) for name in PRESETS}
     rows = ((flag, *(shown[flag] for shown in values.values())) for flag in values["default"])
     console.answer({"presets": values}, table=(("option", *values), rows))
+
+
+def _show_preset(preset: str) -> dict[str, str]:
+    """Return a preset's values as the user would write them, by option."""
+    values = list_preset_values(preset)
+    return {PARAMETERS[name].flag: PARAMETERS[name].show(value) for name, value in values.items() if name != "preset"}
 
 
 @listing.command()

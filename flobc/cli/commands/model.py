@@ -25,7 +25,7 @@ from flobc.chain.run_directory import is_run_directory, load_genesis, load_setti
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
-from flobc.cli.output import Console, replace_infinite, show_share
+from flobc.cli.output import Console, describe_rows, show_share
 from flobc.cli.run_directories import check_parent_folder, require_unused
 from flobc.cli.shared_options import (
     FILE,
@@ -113,6 +113,7 @@ def export(
     check_parent_folder(out)
     if out.suffix and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
+
     if wait_s:
         wait_for_block(location, None if height == "best" else height, wait_s, console)
     reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
@@ -120,6 +121,7 @@ def export(
     height = choose_height(reader, height, location.path, console)
     if height:
         require_height(height, "--height", reader.height)
+
     encoding = find_encoding_for_export(location.path, reader.genesis.model) if out.suffix else None
     if encoding is not None:
         manifest = export_model(reader, out, height, force=force, encoding=encoding)
@@ -138,6 +140,7 @@ def export(
             sites=load_sites(location.path),
             study_folder=location.find_study_folder(),
         )
+
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
@@ -147,8 +150,10 @@ def choose_height(reader: ChainReader, height: Height, root: Path | None, consol
     """Return the height that ``--height`` means. The best model is that by a run's ``--monitor``, or else by loss."""
     if height != "best":
         return height
-    is_run = root is not None and is_run_directory(root)
-    metric = load_settings(root, reader.genesis.params).monitor if root and is_run else "loss"
+
+    metric = "loss"
+    if root is not None and is_run_directory(root):
+        metric = load_settings(root, reader.genesis.params).monitor
     best = find_best(reader, metric)
     console.say(f"The best model has {describe_best(best, metric, reader.height)}.")
     if reader.first > 1 and reader.read_kept_best() is None:
@@ -157,7 +162,12 @@ def choose_height(reader: ChainReader, height: Height, root: Path | None, consol
 
 
 def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, console: Console) -> None:
-    """Wait until the ledgers have the block of this height (default: 1). **Raises** TransientError after ``wait_s``."""
+    """Wait until the ledgers have the block of this height (default: 1).
+
+    Raises:
+        UsageError: If the chain is not a running one.
+        TransientError: If the block has not arrived after ``wait_s``.
+    """
     wanted = 1 if height is None else height
     if location.release.is_site or not (location.release.name or location.addresses):
         raise UsageError("--wait works only with a running chain; give its --release or the address of a ledger.")
@@ -183,10 +193,21 @@ def read_source(root: Path | None) -> DataSource | None:
 def load_task_and_data(
     genesis: Genesis, root: Path | None, named: str | None, console: Console, *, with_test: bool
 ) -> tuple[Task | None, Splits | str]:
-    """Return the chain's task, which provides the frozen tensors, and ``with_test`` the data of the run in ``root``.
+    """Return the chain's task, which provides the frozen tensors, and the data for the model's card.
 
-    In place of data that cannot be used, return the reason. If the task or the data that it needs is not available,
-    warn and return no task. **Raises** UsageError instead if the user has ``named`` the task.
+    Args:
+        genesis: Names the task and its code.
+        root: The chain's directory or file, if it has one. Only a run on this machine has data.
+        named: The value of ``--task``, which allows the task's code to run.
+        console: Gets a warning if the export lacks something without the task.
+        with_test: Whether to load the run's data.
+
+    Returns:
+        The task, or None if it or the data that it needs is not available. And the data, or else the reason why it
+        cannot be used.
+
+    Raises:
+        UsageError: If the user has ``named`` the task, but it is not available.
     """
     source = read_source(root)
     try:
@@ -195,6 +216,7 @@ def load_task_and_data(
         restore_encoding(root, task)
         if has_capability(task, DataDependentTask):
             task.describe_with(source or DataSource(get_data_directory()))
+
         if task.name == genesis.name:
             # First the data, because the task would otherwise load it once more to describe its model.
             splits = _load_unchanged(root, task, source) if with_test and root and source else NO_TEST_SET
@@ -203,9 +225,12 @@ def load_task_and_data(
         why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
     except (UsageError, ImportError) as error:
         why = str(error)
+
     if named:
         raise UsageError(why)
-    if any(tensor.kind == "frozen" and not tensor.name.startswith(CONSTANT_PREFIX) for tensor in genesis.model.tensors):
+
+    frozen = (tensor.name for tensor in genesis.model.tensors if tensor.kind == "frozen")
+    if any(not name.startswith(CONSTANT_PREFIX) for name in frozen):
         console.warn(
             f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
         )
@@ -228,7 +253,7 @@ def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
 
 
 def _describe_model(task: Task) -> None:
-    """Check that the task can provide its tensors. **Raises** UsageError."""
+    """Check that the task can provide its tensors."""
     try:
         task.model_info()
     except DataError:
@@ -265,6 +290,7 @@ def evaluate(
 
     if partition_by and data is None:
         raise UsageError("--partition-by needs --data; name a table.")
+
     given = location.path
     if given is not None and (given.suffix == ".safetensors" or (given / "flobc.json").exists()):
         if data is None or height is not None or named:
@@ -272,15 +298,19 @@ def evaluate(
         results = evaluate_export(given, data, partition_by or "", _read_training(given))
         print_results(results.rows, results.notes, console, results.test_rows)
         return
+
     reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
     height = choose_height(reader, height, given, console)
-    source = read_source(given) or DataSource(get_data_directory())
+
+    run_source = read_source(given)
+    source = run_source or DataSource(get_data_directory())
     source = DataSource(data_dir or source.directory, source.seed)
     require_named_task(reader.genesis, given, named)
-    task = get_agreed_task(reader.genesis.task, reader.genesis.code, is_own=read_source(location.path) is not None)
+    task = get_agreed_task(reader.genesis.task, reader.genesis.code, is_own=run_source is not None)
     restore_encoding(given, task)
     if has_capability(task, DataDependentTask):
         task.describe_with(source)
+
     if data is None:
         splits = _load_splits(reader.genesis, task, source)
         print_results(measure_chain(reader, height, task, splits), [], console)
@@ -289,13 +319,16 @@ def evaluate(
                 "This is not the data with which the run began, so the model may have trained on its test set."
             )
         return
+
     if not has_capability(task, ExplainedTask):
         raise UsageError(f"The task {task.name} reads its data with its own code; use --data-dir instead of --data.")
     with tempfile.TemporaryDirectory() as folder:
         if task.get_encoding().get("tune"):  # a file would not find a pretrained model that is beside the data
-            export_folder(reader, file := Path(folder, "model"), height, task)
+            file = Path(folder, "model")
+            export_folder(reader, file, height, task)
         else:
-            export_model(reader, file := Path(folder, "model.safetensors"), height, task=task)
+            file = Path(folder, "model.safetensors")
+            export_model(reader, file, height, task=task)
         height = reader.height if height is None else height
         training = _read_training(file, reader.block(height) if height else None)
         results = evaluate_export(file, data, partition_by or "", training)
@@ -307,12 +340,15 @@ def _read_training(export: Path, block: Block | None = None) -> Training | None:
     from flobc.learning.tasks.training_overlap import Training  # noqa: PLC0415 - loads torch
 
     try:
-        manifest = json.loads((export / MANIFEST if export.is_dir() else export.with_suffix(".json")).read_bytes())
+        manifest_file = export / MANIFEST if export.is_dir() else export.with_suffix(".json")
+        manifest = json.loads(manifest_file.read_bytes())
         kind, _, options = str(manifest["task"]).partition(":")
         if kind != PREFIX or not manifest["height"]:
             return None
+
         if block is None and (export / BLOCKS).is_file():
-            block = next(iter(deque(read_folder_blocks(export), maxlen=1)), None)
+            last = deque(read_folder_blocks(export), maxlen=1)
+            block = last.pop() if last else None
         if block is None:
             return Training(parse_data_name(options))
         stated = read_block_measurements(block)
@@ -328,7 +364,11 @@ def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
 
 
 def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: Splits) -> list[dict[str, Any]]:
-    """Return the results of a certified model on the task's test set. **Raises** UsageError for another model."""
+    """Return the results of a certified model on the task's test set.
+
+    Raises:
+        UsageError: If the task has another model than the chain.
+    """
     from flobc.learning.data.site_results import measure_all  # noqa: PLC0415 - as above
 
     validate_same_model(task, reader.genesis)
@@ -339,18 +379,17 @@ def print_results(
     rows: list[dict[str, Any]], notes: list[str], console: Console, test_rows: Sequence[dict[str, Any]] = ()
 ) -> None:
     """Print rows with a site, its number of examples, and metrics. Those of the test examples alone come first."""
-    known = {
-        key: [{name: replace_infinite(value) for name, value in row.items()} for row in part]
-        for key, part in (("sites", rows), ("test_examples", test_rows))
-        if part
-    }
-    rows = [*(row | {"site": f"{row['site']}, test only"} for row in test_rows), *rows]
-    metrics = list(rows[0])[2:]
-    cells = [
-        (row["site"], str(row["examples"]), *(show_share(replace_infinite(row[name])) for name in metrics))
-        for row in rows
-    ]
-    console.answer({**known, "notes": notes}, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
+    data: dict[str, object] = {}
+    if rows:
+        data["sites"] = describe_rows(rows)
+    if test_rows:
+        data["test_examples"] = describe_rows(test_rows)
+    data["notes"] = notes
+
+    shown = describe_rows([row | {"site": f"{row['site']}, test only"} for row in test_rows] + rows)
+    metrics = list(shown[0])[2:]
+    cells = [(row["site"], str(row["examples"]), *(show_share(row[name]) for name in metrics)) for row in shown]
+    console.answer(data, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
 
 
 @model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")
@@ -372,10 +411,12 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
         data = {"label": predictions.label, "predictions": list(predictions.values), "probabilities": probabilities}
         console.answer(data)
         return
+
     columns = {**predictions.columns, f"predicted {predictions.label}": predictions.values}
     for name, shares in (predictions.probabilities or {}).items():
         # Significant digits, so that rows can be ranked by the probability of a very rare class.
         columns[f"probability {name}"] = [f"{share:.6g}" for share in shares]
+
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows([list(columns), *zip(*columns.values(), strict=True)])
     if out is None:

@@ -6,9 +6,7 @@ import time
 from pathlib import Path
 
 from flobc.cli.click_extensions import argument, command, flag, option
-from flobc.cli.output import (
-    Console,
-)
+from flobc.cli.output import Console
 from flobc.cli.run_options import (
     NOT_FOR_RUNS,
     RUN_PARAMETERS,
@@ -94,6 +92,7 @@ def run(
     if show_settings:
         run_execution.print_settings(given, scenario, None if new else directory, console)
         return
+
     plan = run_execution.build_plan(given, scenario, directory, anew=new, console=console)
     with run_execution.open_run_pages(web, web_port, console) as pages:
         run_execution.execute(plan, pages, compare_alone, started_s, console)

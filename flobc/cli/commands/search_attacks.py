@@ -77,6 +77,7 @@ def search_attacks(
     check_folder(out, "--out")
     chain = load_chain(scenario, add_own_data(given, own), None)
     options = SearchOptions(attackers, lying_validators, family, validator_family, trials, seeds, workers)
+
     keep_freed_memory()
     try:
         with reduced_garbage_collection():
@@ -84,6 +85,7 @@ def search_attacks(
     except KeyboardInterrupt:
         console.say(f"Stopped; finished trials are in {out}, and the same command continues from there.")
         raise
+
     data = {name: replace_infinite(value) for name, value in vars(found).items() if not isinstance(value, list)}
     fields = [
         ("lost", f"{show_damage(found.lost)} with other seeds, {show_damage(found.lost_in_search)} in the search"),

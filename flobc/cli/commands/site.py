@@ -74,8 +74,11 @@ def init(
     paths = dict(map(_read_dataset, datasets))
     if len(paths) < len(datasets):
         raise UsageError("Two data sets have the same name; give each --dataset its own.")
-    sizes = _choose_sizes({key: Path(value) for key, value in paths.items()}, {}, size, console)
-    card = create_site(root, name, address or "", paths, slots, (_STANDING[word] for word in approve), sizes=sizes)
+
+    sizes = _choose_sizes({key: Path(value) for key, value in paths.items()}, known={}, given=size, console=console)
+    standing = [_STANDING[word] for word in approve]
+    card = create_site(root, name, address or "", paths, slots, standing, sizes=sizes)
+
     path = get_card_path(root, name)
     _say_sizes(root, sizes, console)
     if approve and paths:
@@ -84,9 +87,8 @@ def init(
             "limit it, see `flobc docs sites`."
         )
     hint = f"Send {path} to the federation's founder. Keep {root / SECRETS} secret, and a copy of it in a safe place."
-    console.answer(
-        {"directory": str(root), "card": str(path), "key": card.key.hex(), "sizes": sizes}, str(path), hint=hint
-    )
+    data = {"directory": str(root), "card": str(path), "key": card.key.hex(), "sizes": sizes}
+    console.answer(data, str(path), hint=hint)
 
 
 def _choose_sizes(
@@ -94,12 +96,14 @@ def _choose_sizes(
 ) -> dict[str, int]:
     """Return each data set's size for the card, or 0: that of ``--size``, or else the ``known``, or else its count."""
     stated = dict(known)
-    for name, _, value in (item.partition("=") for item in given):
+    for item in given:
+        name, _, value = item.partition("=")
         if name not in paths:
             raise UsageError(
                 f"--size names {name!r}, which is not a data set of this site; write for example patients=1200."
             )
         stated[name] = 0 if value == NO_SIZES else whole(1, 10**15).read(f"The size of {name}", value)
+
     sizes = {}
     for name, location in paths.items():
         measured = 0 if stated.get(name) == 0 else measure_size(location)
@@ -111,11 +115,10 @@ def _choose_sizes(
 
 def _say_sizes(root: Path, sizes: Mapping[str, int], console: Console) -> None:
     for name, size in sizes.items():
-        stated = (
-            f"tells all members that {name} has about {size} examples"
-            if size
-            else f"has no size for {name}, so studies may give this site too little weight"
-        )
+        if size:
+            stated = f"tells all members that {name} has about {size} examples"
+        else:
+            stated = f"has no size for {name}, so studies may give this site too little weight"
         console.say(f"The card {stated}. To change that: flobc site card {root} --size {name}=N")
 
 
@@ -159,6 +162,7 @@ def card(root: Path, size: tuple[str, ...], address: str | None, console: Consol
     keys = directory.load_secrets()
     path = get_card_path(root, keys.name)
     datasets = directory.load_policy().datasets
+
     known = {name: 0 for name, dataset in datasets.items() if dataset.epsilon is not None}
     if address is None or path.exists():
         before = load_document(Card, path)
@@ -166,9 +170,11 @@ def card(root: Path, size: tuple[str, ...], address: str | None, console: Consol
             validate_card(before)
         address = address or before.address
         known |= before.sizes
+
     paths = {name: root / Path(dataset.path).expanduser() for name, dataset in datasets.items()}
     sizes = _choose_sizes(paths, known, size, console)
     save_card(root, create_card(keys, "" if address == "none" else address, sizes))
+
     _say_sizes(root, sizes, console)
     hint = f"The card counts once the members approve it: flobc federation change --add {path}"
     console.answer({"card": str(path), "sizes": sizes}, str(path), hint=hint)
@@ -195,20 +201,23 @@ def log(study: str | None, content: bool, location: SiteLocation, console: Conso
     """Show all that the site has published, and who asked it for what, and when."""
     with location.open() as client:
         overview = read_overview(client)
-        names = [] if study is None else [study, *(view.name for view in overview.list_studies(study))]
-        entries = [each for each in read_entries(client.read(AUDIT_LOG) or b"") if each.study in names or not names]
-    rows = [
-        (
-            f"{datetime.fromtimestamp(each.time_s, UTC):%Y-%m-%d %H:%M:%S}",
-            each.study,
-            each.event,
-            each.author,
-            each.summary,
-        )
-        for each in entries
-    ]
-    table = (("time (UTC)", "study", "event", "by", "what"), rows) if rows else None
-    console.answer({"entries": [each.model_dump() for each in entries]}, None if rows else "There is no entry.", table)
-    for entry in entries if content and not console.json else ():
-        if entry.event == "published" and entry.content:
-            print(f"\n{entry.study}, {entry.summary}:\n{json.dumps(entry.content, indent=1)}")
+        entries = list(read_entries(client.read(AUDIT_LOG) or b""))
+    if study is not None:
+        names = {study} | {view.name for view in overview.list_studies(study)}  # it may name a series
+        entries = [entry for entry in entries if entry.study in names]
+
+    data = {"entries": [entry.model_dump() for entry in entries]}
+    if not entries:
+        console.answer(data, "There is no entry.")
+        return
+
+    rows = []
+    for entry in entries:
+        time = f"{datetime.fromtimestamp(entry.time_s, UTC):%Y-%m-%d %H:%M:%S}"
+        rows.append((time, entry.study, entry.event, entry.author, entry.summary))
+    console.answer(data, table=(("time (UTC)", "study", "event", "by", "what"), rows))
+
+    if content and not console.json:
+        for entry in entries:
+            if entry.event == "published" and entry.content:
+                print(f"\n{entry.study}, {entry.summary}:\n{json.dumps(entry.content, indent=1)}")

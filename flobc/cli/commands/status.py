@@ -29,6 +29,7 @@ from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.cli.training_data import find_coverage
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import compute_header_digest
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.genesis import Genesis, get_chain_id, has_scores
@@ -59,37 +60,56 @@ def status(location: ChainLocation, console: Console) -> None:
     path = location.path
     annotations = location.read_annotations(reader)
     attendance = find_attendance(reader)
+
+    # Each step adds its part to ``data``, for --json, and to ``shown``, for people.
     data = describe_chain(reader, path, attendance, annotations.rounds) | {"path": location.describe(reader)}
-    records = {} if path is None else find_records(path)
-    spent = read_spending(reader)
-    traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
-    readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
     facts = dict(list_study_facts(reader, annotations))
-    shown = [*show_members(annotations), *facts.items(), *describe_fields(data), ("traffic", traffic)]
-    shown += [(store, show_record(record)) for store, record in records.items()]
+    shown = [*show_members(annotations), *facts.items(), *describe_fields(data)]
+    data |= describe_members(annotations)
+    data["names"] = {key.hex(): annotations.names[key] for key in annotations.sort_by_name(annotations.names)}
+    if facts:
+        data["study_facts"] = facts
+
+    traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
+    stores = {} if path is None else find_records(path)
+    readers = describe_readers(reader.genesis, reader.light_client.reconfigurations)
+    data |= {"traffic": asdict(traffic), **describe_stores(stores), "readers": readers}
+    shown.append(("traffic", traffic))
+    shown += [(store, show_record(record)) for store, record in stores.items()]
     shown.append(("updates", readers))
-    if (coverage := find_coverage(path, location.release)) is not None:
-        shown.append(("training data", coverage.describe()))
+
+    coverage = find_coverage(path, location.release)
+    if coverage is not None:
         data["training_data"] = asdict(coverage)
-    first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
-    shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
+        shown.append(("training data", coverage.describe()))
+
+    spent = read_spending(reader)
+    data |= describe_spending(spent)
+    shown += show_spending(spent, annotations)
+
     watch = review_blocks(reader, annotations)
-    table = watch.build_table(reader.genesis.metric_name)
     notices = watch.list_notices()
-    notices += [] if attendance is None else attendance.list_notices()
+    if attendance is not None:
+        notices += attendance.list_notices()
+    data["notices"] = [describe_notice(notice, annotations) for notice in notices]
     shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
+
     data["converged"] = bool(watch.find_convergence())
     if data["converged"]:
         commands = find_chain_commands(location)
         shown.append(("converged", describe_convergence(reader.height, commands, annotations, coverage)))
-    data["notices"] = [describe_notice(notice, annotations) for notice in notices]
+
+    table = watch.build_table(reader.genesis.metric_name)
     data["site_table"] = describe_site_table(table)
-    data["readers"] = readers
-    data["names"] = {key.hex(): annotations.names[key] for key in annotations.sort_by_name(annotations.names)}
-    data |= describe_members(annotations) | ({"study_facts": facts} if facts else {})
-    console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
+    console.answer(data, shown)
     if table is not None and not console.json:
         print_site_measurements(table)
+
+
+def show_spending(spent: Mapping[bytes, float], annotations: Annotations) -> list[tuple[str, str]]:
+    """Return the epsilon that the first ``MAX_SPENT`` trainers have spent, as names and values for people."""
+    by_name = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())
+    return [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in by_name[:MAX_SPENT]]
 
 
 def show_members(annotations: Annotations) -> Iterator[tuple[str, str]]:
@@ -157,25 +177,62 @@ def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:
 def describe_chain(
     reader: ChainReader, path: Path | None, attendance: Attendance | None, rounds: int | None
 ) -> dict[str, object]:
-    """Return a chain's status as JSON data; ``path`` is None if ledgers serve the chain."""
-    tests = reader.tests()
-    height = reader.height
+    """Return a chain's status as JSON data, in the order in which people see it.
+
+    Args:
+        reader: The open chain.
+        path: Its directory or file, or None if ledgers serve it.
+        attendance: Which trainers take part, or None if this is unknown.
+        rounds: The height at which its training ends, if known.
+    """
     genesis = reader.genesis
     configuration = reader.find_configuration()
-    params = configuration.params
-    head = read_certified_block(reader, height).header if height else None
-    metrics = {} if head is None else read_header_metrics(genesis, head)
+
+    data = _describe_head(reader)
+    if path is not None:
+        data |= describe_run(path, genesis)
+    if rounds is not None:
+        data["finished"] = reader.height >= rounds
+    data |= _describe_rules(genesis, configuration)
+
+    if attendance is None:
+        data |= describe_trainers(configuration.params, genesis.trainers)
+    else:
+        data |= describe_trainers(configuration.params, attendance.trainers)
+        data["trainers_taking_part"] = attendance.taking_part
+
     core = find_core_state(reader)
-    return {
+    if core is not None:
+        data |= describe_forgetting(core)
+    return data
+
+
+def _describe_head(reader: ChainReader) -> dict[str, object]:
+    """Return as JSON data the newest block, and the newest results of validation and test."""
+    height = reader.height
+    head = read_certified_block(reader, height).header if height else None
+    data: dict[str, object] = {
         "height": height,
         "head": None if head is None else compute_header_digest(head).hex(),
-        "chain_id": get_chain_id(genesis).hex(),
-        **({"validated_model": height - 1} if metrics else {}),
-        **{f"validation_{name}": value for name, value in metrics.items()},
-        **({"tested_model": max(tests)} if tests else {}),
-        **describe_test(tests[max(tests)] if tests else {}),
-        **({} if path is None else describe_run(path, genesis)),
-        **({} if rounds is None else {"finished": height >= rounds}),
+        "chain_id": get_chain_id(reader.genesis).hex(),
+    }
+
+    metrics = {} if head is None else read_header_metrics(reader.genesis, head)
+    if metrics:
+        data["validated_model"] = height - 1  # a header measures its parent's model
+        data |= {f"validation_{name}": value for name, value in metrics.items()}
+
+    tests = reader.tests()
+    if tests:
+        data["tested_model"] = max(tests)
+    data |= describe_test(tests[max(tests)] if tests else {})
+    return data
+
+
+def _describe_rules(genesis: Genesis, configuration: Configuration) -> dict[str, object]:
+    """Return as JSON data the task, and the main params in force. Params that no rule reads are left out."""
+    params = configuration.params
+    data: dict[str, object] = {
         "task": genesis.task,
         "parameters": genesis.model.size,
         "validators": len(configuration.validators),
@@ -183,26 +240,32 @@ def describe_chain(
         "sync": params.sync.scheme,
         "majority_ratio": params.sync.majority_ratio_ppm / PPM,
         "participation": params.sync.participation_ppm / PPM,
-        **({"selection": params.sync.selection} if params.sync.draws_samples else {}),
+    }
+    if params.sync.draws_samples:
+        data["selection"] = params.sync.selection
+
+    data |= {
         "round_timeout_s": params.sync.round_timeout_ms / 1000,
         "trust": params.trust.policy,
         "aggregator": params.aggregation.rule,
         "codec": params.codec,
         "secure_aggregation": params.secure_aggregation,
         "scoring": params.scoring.mode,
-        **({"lone_validator": params.scoring.lone_validator_ppm / PPM} if params.scoring.mode == "joint" else {}),
-        **({"score_metric": params.scoring.metric} if has_scores(genesis) and not params.scoring.is_plugin else {}),
-        **describe_trainers(params, genesis.trainers if attendance is None else attendance.trainers),
-        **({} if attendance is None else {"trainers_taking_part": attendance.taking_part}),
-        **({} if core is None else describe_forgetting(core)),
     }
+    if params.scoring.mode == "joint":
+        data["lone_validator"] = params.scoring.lone_validator_ppm / PPM
+    if has_scores(genesis) and not params.scoring.is_plugin:
+        data["score_metric"] = params.scoring.metric
+    return data
 
 
 def find_core_state(reader: ChainReader) -> CoreState | None:
     """Return the newest state, or None if the reader has no states."""
     block = reader.block(reader.height) if reader.height else None
-    state = None if block is None else reader.state(block.header.state)
-    return None if block is None or state is None else decode_state(state, block.header.state)
+    if block is None:
+        return None
+    state = reader.state(block.header.state)
+    return None if state is None else decode_state(state, block.header.state)
 
 
 def describe_trainers(params: ChainParams, trainers: Collection[bytes]) -> dict[str, object]:
@@ -221,14 +284,25 @@ def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
     """Return the part of the status that only a run's or system's directory contains, as JSON data."""
     if not is_run_directory(path):
         return {"running": False}
+
     settings = load_settings(path, genesis.params)
-    description = {"seed": settings.seed, "preset": settings.preset, "partition": settings.partition}
-    description["attacks"] = list(settings.attacks)
-    description["rounds"] = find_last_height(path)
+    description = {
+        "seed": settings.seed,
+        "preset": settings.preset,
+        "partition": settings.partition,
+        "attacks": list(settings.attacks),
+        "rounds": find_last_height(path),
+    }
     if not is_system_directory(path):
         return {"running": find_holder(path) is not None, **description}
+
     processes = list_processes(path)
-    stopped = [name for name, number in processes.items() if number is None]
-    unhealthy = [line.partition(":")[0] for name in processes for line in read_health_issues(path / "nodes" / name)]
-    counts = {"running": len(stopped) < len(processes), "services": len(processes)}
-    return {**counts, "stopped": stopped, "not_taking_part": unhealthy, **description}
+    stopped = [name for name, pid in processes.items() if pid is None]
+    issues = [line for name in processes for line in read_health_issues(path / "nodes" / name)]
+    return {
+        "running": len(stopped) < len(processes),
+        "services": len(processes),
+        "stopped": stopped,
+        "not_taking_part": [line.partition(":")[0] for line in issues],
+        **description,
+    }

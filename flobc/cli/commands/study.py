@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -75,6 +76,7 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
             console.warn(f"The site {overview.name} does not run, so this may be out of date.")
         for problem in overview.problems:
             console.warn(problem)
+
         views = [] if name is None else find_studies(overview, name)
         is_waiting = any(view.waits_for == "steward" for view in views)
         if name is None or is_waiting:
@@ -83,11 +85,13 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
             _print_studies(overview, console)
             return
         reviews = [read_review(client, overview, view) for view in views]
+
     digest = compute_review_digest(views).hex()
     if console.json:
         described = list(map(describe_review, reviews))
         console.answer(described[0] if len(reviews) == 1 else {"digest": digest, "studies": described})
         return
+
     _print_reviews(reviews, is_whole=code)
     if is_waiting:
         where = location.describe_options()
@@ -102,11 +106,15 @@ def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console)
 
 
 def _select_open(overview: Overview, views: list[StudyView], cannot: str) -> list[StudyView]:
-    """Return the studies in which the site takes part, or still can. **Raises** UsageError if there is none."""
-    states = ("waiting", "consented", "running")
-    chosen = [view for view in views if (own := view.sites.get(overview.name)) and own.state in states]
-    if chosen := [view for view in chosen if view.stage != "cancelled"]:
+    """Return the studies in which the site takes part, or still can. Without any, say that it ``cannot`` act."""
+    chosen = []
+    for view in views:
+        own = view.sites.get(overview.name)
+        if own and own.state in ("waiting", "consented", "running") and view.stage != "cancelled":
+            chosen.append(view)
+    if chosen:
         return chosen
+
     view = views[0]
     if view.stage == "cancelled":
         raise UsageError(f"{overview.name} {cannot} {view.name}, which was cancelled: {view.reason}.")
@@ -116,22 +124,27 @@ def _select_open(overview: Overview, views: list[StudyView], cannot: str) -> lis
 def _print_reviews(reviews: list[Review], *, is_whole: bool) -> None:
     """Print a study. Of each further study of a series, print what differs from the first."""
     first = reviews[0]
+    first_fields, _ = _show_review(first, is_whole=is_whole)
+
     for review in reviews:
-        fields, lines = _show_review(review, is_whole=is_whole)
+        fields, code_lines = _show_review(review, is_whole=is_whole)
         if review is not first:
-            known, _ = _show_review(first, is_whole=is_whole)
-            fields = [each for each in fields if each not in known]
-            is_shown = first.view.stage == review.view.stage and list_sources(first.study.proposal) == list_sources(
-                review.study.proposal
-            )
-            lines = [] if is_shown else lines
+            fields = [field for field in fields if field not in first_fields]
+            has_same_code = list_sources(review.study.proposal) == list_sources(first.study.proposal)
+            if has_same_code and review.view.stage == first.view.stage:
+                code_lines = []
             print()
+
         print_fields(fields)
         print_site_table(review.view.site_table)
-        print(*([""] if lines and lines[0] else []), *lines, sep="\n", end="\n" if lines else "")
+        if code_lines and code_lines[0]:
+            print()
+        for line in code_lines:
+            print(line)
 
 
 def _show_review(review: Review, *, is_whole: bool) -> tuple[list[tuple[str, str]], list[str]]:
+    """Return a study's names and values for people, and the lines of its code."""
     fields = [*show_terms(review), *show_check(review.view), *show_progress(review)]
     lines = list(show_code(review, is_whole=is_whole)) if is_whole or review.view.stage == "proposed" else []
     if is_whole and review.view.check and review.view.check.figures:
@@ -140,46 +153,58 @@ def _show_review(review: Review, *, is_whole: bool) -> tuple[list[tuple[str, str
 
 
 def _print_studies(overview: Overview, console: Console) -> None:
-    fields = [("site", f"{overview.name}, of {overview.federation.newest.name}")]
+    rows = []
+    for view in overview.studies:
+        own = view.sites.get(overview.name)
+        rows.append(
+            (view.name, view.proposer, view.dataset, view.describe_stage(), own.state if own else "not invited")
+        )
+    table = (("study", "proposer", "data set", "stage", "this site"), rows) if rows else None
+
+    data = overview.model_dump(mode="json", exclude={"federation", "answers", "changes"})
+    console.answer(data, list(_show_site(overview)), table)
+
+
+def _show_site(overview: Overview) -> Iterator[tuple[str, str]]:
+    """Yield a site's data sets, and what may hold up its studies, as names and values for people."""
+    yield "site", f"{overview.name}, of {overview.federation.newest.name}"
+
     for name, dataset in overview.datasets.items():
         spent = "used without differential privacy" if dataset.spent is None else f"epsilon {dataset.spent:.3g} spent"
         budget = "no budget" if dataset.budget is None else f"budget {dataset.budget:g}"
         consent = "standing consent" if dataset.has_standing_consent else "a steward decides"
-        fields.append(
-            (f"data set {name}", f"{spent}; {budget}; {consent}; hides fewer than {dataset.min_patients} patients")
-        )
+        yield f"data set {name}", f"{spent}; {budget}; {consent}; hides fewer than {dataset.min_patients} patients"
         if dataset.masked_sums:
-            fields.append((f"masked sums of {name}", dataset.describe_masked_sums()))
-    fields += ((f"member {name}", str(overview.members[name])) for name in overview.list_offline(overview.members))
-    own = overview.get_presence(overview.name).protocol
-    fields += (
-        (f"member {name}", f"runs {member.describe_release()}; this site has version {own}")
-        for name, member in overview.members.items()
-        if member.state == "online" and member.protocol != own
-    )
+            yield f"masked sums of {name}", dataset.describe_masked_sums()
+
+    for name in overview.list_offline(overview.members):
+        yield f"member {name}", str(overview.members[name])
+    own_protocol = overview.get_presence(overview.name).protocol
+    for name, member in overview.members.items():
+        if member.state == "online" and member.protocol != own_protocol:
+            yield f"member {name}", f"runs {member.describe_release()}; this site has version {own_protocol}"
+
     if overview.obstacle is not None:
-        fields.append(("no consent now", overview.obstacle))
-    fields += ((f"study {other.name}", f"gets no answer, because {other}") for other in overview.other_versions)
+        yield "no consent now", overview.obstacle
+    for other in overview.other_versions:
+        yield f"study {other.name}", f"gets no answer, because {other}"
     if overview.ignored:
-        fields.append(("ignored records", ", ".join(f"{count} {defect}" for defect, count in overview.ignored.items())))
-    rows = [
-        (view.name, view.proposer, view.dataset, view.describe_stage(), own.state if own else "not invited")
-        for view in overview.studies
-        for own in [view.sites.get(overview.name)]
-    ]
-    data = overview.model_dump(mode="json", exclude={"federation", "answers", "changes"})
-    console.answer(data, fields, (("study", "proposer", "data set", "stage", "this site"), rows) if rows else None)
+        yield "ignored records", ", ".join(f"{count} {defect}" for defect, count in overview.ignored.items())
 
 
 def _await_proposal(client: SiteClient, name: str) -> Overview:
     """Return the overview, after a moment if it lacks the study. A script may answer faster than the site reads."""
     until_s = time.monotonic() + _ARRIVAL_S
-    while not (overview := read_overview(client)).list_studies(name) and time.monotonic() < until_s:
+    overview = read_overview(client)
+    while not overview.list_studies(name) and time.monotonic() < until_s:
         time.sleep(_ARRIVAL_S / 20)
+        overview = read_overview(client)
     return overview
 
 
 def _await_checks(client: SiteClient, name: str, console: Console) -> Overview:
+    """Return the overview once the site has tried the study on its data."""
+
     def describe_wait(overview: Overview) -> str:
         is_checking = any(view.is_checking for view in find_studies(overview, name))
         return " ".join((f"{overview.name} tries {name} on its data.", *overview.problems)) if is_checking else ""
@@ -188,15 +213,19 @@ def _await_checks(client: SiteClient, name: str, console: Console) -> Overview:
 
 
 def _require_fit(views: list[StudyView]) -> None:
+    """Raise DataError if a check after the approval failed, or has a warning that the steward has not seen."""
     for view in views:
-        if view.check and (error := view.check.error):
+        if not view.check:
+            continue
+        if error := view.check.error:
             raise DataError(
                 f"{view.name} does not fit this site ({error.topic}). {error.sentence} Fix this and approve the "
                 f"study, or run: flobc study decline {view.series or view.name}"
             )
-        if view.check and view.waits_for == "steward":
-            found = (item.sentence for item in view.check.findings if item.level == "warning")
-            warnings = " ".join((*found, *(f"The study {clause}." for clause in view.conflicts)))
+        if view.waits_for == "steward":
+            sentences = [finding.sentence for finding in view.check.findings if finding.level == "warning"]
+            sentences += [f"The study {clause}." for clause in view.conflicts]
+            warnings = " ".join(sentences)
             raise DataError(f"The check of {view.name} has a new warning. {warnings} To accept it, approve again.")
 
 
@@ -212,9 +241,11 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
             if digest is None and view.waits_for and view.check and view.check.findings:  # it may be fixed by now
                 ask_site(client, CheckAgain(view.digest))
         overview = _await_checks(client, name, console)
+
         views = find_studies(overview, name)
         chosen = _select_open(overview, views, "cannot consent to")
         _warn_of_sizes(location, overview, console)
+
         if digest is None:
             _confirm(name, [read_review(client, overview, view) for view in chosen], console)
             digest = compute_review_digest(views).hex()
@@ -222,17 +253,22 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
         if not compute_review_digest(views).hex().startswith(digest):
             cause = ", which covers its conflicts" if any(view.conflicts for view in views) else ""
             raise UsageError(f"The study {name} now has another digest{cause}; review it with: flobc study show {name}")
+
         for view in reversed(chosen):  # the first is checked again, and its findings count for all of a series
             ask_site(client, Approve(view.digest))
-        views = [
-            view
-            for view in _await_checks(client, name, console).studies
-            if view.digest in {each.digest for each in chosen}
-        ]
+        approved = {view.digest for view in chosen}
+        views = [view for view in _await_checks(client, name, console).studies if view.digest in approved]
+
     _require_fit(views)
-    for sentence in dict.fromkeys(item.sentence for view in views if view.check for item in view.check.findings):
+    findings = [finding for view in views if view.check for finding in view.check.findings]
+    for sentence in dict.fromkeys(finding.sentence for finding in findings):
         console.warn(sentence)
-    when = ", to each study in its turn" if len(views) > 1 else " once it is free" if views[0].waits_for else ""
+
+    when = ""
+    if len(views) > 1:
+        when = ", to each study in its turn"
+    elif views[0].waits_for:
+        when = " once it is free"
     console.answer(describe_views(views), f"{overview.name} consents to {name}{when}.")
 
 
@@ -264,6 +300,7 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
         if not is_reviewed:  # otherwise there is at least the approval of its code to revoke
             views = _select_open(overview, views, "cannot decline")
         requests = [Decline(view.digest, _choose_reason(reason, views)) for view in views]
+
         if not overview.is_running(int(time.time())):
             for request in requests:
                 leave_request(client, request)
@@ -271,8 +308,10 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
                 {"name": name, "is_queued": True}, "The site does not run. It declines first when it starts."
             )
             return
+
         for request in reversed(requests):  # the end of one study of a series would let the next one begin
             overview = ask_site(client, request)
+
     revoked = " Its steward's approval is revoked." if is_reviewed else ""
     console.answer(
         describe_views(find_studies(overview, name)), f"{overview.name} takes no further part in {name}.{revoked}"
@@ -297,6 +336,7 @@ def start(name: str, location: SiteLocation, console: Console) -> None:
         views = find_studies(read_running(client), name)
         view = next((view for view in views if view.stage == "proposed"), views[0])
         view = find_study(ask_site(client, StartNow(view.digest)), view.name)
+
     absent = [site for site, answer in view.sites.items() if answer.state not in ("consented", "running", "finished")]
     without = f", without {', '.join(absent)}" if absent else ""
     console.answer(view.model_dump(mode="json"), f"The study {view.name} has started{without}.")
@@ -311,8 +351,10 @@ def stop(name: str, reason: str, location: SiteLocation, console: Console) -> No
     with location.open() as client:
         overview = read_running(client)
         views = find_studies(overview, name)
-        for view in reversed([view for view in views if view.stage in ("proposed", "running")] or views):
+        unfinished = [view for view in views if view.stage in ("proposed", "running")]
+        for view in reversed(unfinished or views):
             overview = ask_site(client, Stop(view.digest, reason))
+
     views = find_studies(overview, name)
     console.answer(describe_views(views), "\n".join(f"The study {view.name} is {view.stage}." for view in views))
 
@@ -333,6 +375,7 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
         overview = await_site(client, lambda seen: _describe_wait(seen, name) if wait else "", console.say)
         views = find_studies(overview, name)
         _require_results(overview, views)
+
         is_series = views[0].name != name
         with new_directory(out) as root:
             deliveries = []
@@ -344,27 +387,38 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
             results = build_series_results(deliveries) if is_series else build_results(deliveries[0])
             if is_series:
                 write_results(results, root)
+
     for view in views:
-        for sentence in view.ignored:  # only this site's word, so the folder does not have it
-            console.warn(sentence)
-        if offline := overview.describe_offline(view):
-            console.warn(offline)
-        if len(view.awaited) > len(overview.list_offline(view.awaited)):
-            console.warn(f"The results of {view.name} lack {', '.join(view.awaited)}; export them again later.")
+        _warn_of_gaps(overview, view, console)
+
     identifier = overview.federation.id.hex()
     model = str(out / MODEL) if (out / MODEL).exists() else None
     summary = summarise_results(results)
-    console.answer(
-        {"out": str(out), "page": str(out / PAGE), "model": model, "federation": identifier, "summary": summary},
-        (*summary, ("page", out / PAGE), *([("model", model)] if model else [])),
-        hint=f"Anyone can check it with: flobc verify {out} --federation {identifier}",
-    )
+    data = {"out": str(out), "page": str(out / PAGE), "model": model, "federation": identifier, "summary": summary}
+    fields = [*summary, ("page", str(out / PAGE))]
+    if model:
+        fields.append(("model", model))
+    console.answer(data, fields, hint=f"Anyone can check it with: flobc verify {out} --federation {identifier}")
+
+
+def _warn_of_gaps(overview: Overview, view: StudyView, console: Console) -> None:
+    """Say which reports the exported results of a study lack."""
+    for sentence in view.ignored:  # only this site's word, so the folder does not have it
+        console.warn(sentence)
+    if offline := overview.describe_offline(view):
+        console.warn(offline)
+    if _awaits_online_site(overview, view):
+        console.warn(f"The results of {view.name} lack {', '.join(view.awaited)}; export them again later.")
+
+
+def _awaits_online_site(overview: Overview, view: StudyView) -> bool:
+    return len(view.awaited) > len(overview.list_offline(view.awaited))
 
 
 def _describe_wait(overview: Overview, name: str) -> str:
     """Return what the export waits for. Only what needs a person changes the sentence, so that few are printed."""
     for view in find_studies(overview, name):
-        is_awaited = view.stage != "stopped" and len(view.awaited) > len(overview.list_offline(view.awaited))
+        is_awaited = view.stage != "stopped" and _awaits_online_site(overview, view)
         if view.stage == "proposed" or is_awaited:
             offline = "" if view.reported else overview.describe_offline(view)
             usual = f"Waiting for the results of {name}; see how far it is with: flobc study show {name}"
@@ -373,6 +427,7 @@ def _describe_wait(overview: Overview, name: str) -> str:
 
 
 def _require_results(overview: Overview, views: list[StudyView]) -> None:
+    """Raise UsageError with the reason if no study has results to export."""
     view = views[0]
     if any(each.reported and overview.name not in each.awaited for each in views):
         return

@@ -7,7 +7,13 @@ from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 
-from flobc.chain.local_system_directory import find_sealed_height, is_system_directory, list_processes, load_plan
+from flobc.chain.local_system_directory import (
+    SystemPlan,
+    find_sealed_height,
+    is_system_directory,
+    list_processes,
+    load_plan,
+)
 from flobc.chain.named_code import allow_stored_code, mark_own
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory, load_genesis
@@ -60,9 +66,7 @@ _REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != 
     section=_SERVICES,
 )
 @option("--ledgers", whole(1), "number of ledgers (default: 1)", section=_SERVICES)
-@option(
-    "--trainers-per-process", whole(1), "number of trainers per process (default: 1)", "together", section=_SERVICES
-)
+@option("--trainers-per-process", whole(1), "number of trainers per process (default: 1)", section=_SERVICES)
 @flag("--no-explorer", "run without the explorer, which shows the chain as web pages", section=_SERVICES)
 @flag("--traces", "write traces to DIR/traces; services that already run are not affected", section=_SERVICES)
 @option("--keep-blocks", whole(1), "keep only this many of the newest blocks (default: all)", section=_SERVICES)
@@ -81,7 +85,7 @@ def up(
     root: Path,
     rounds: int | None,
     ledgers: int | None,
-    together: int | None,
+    trainers_per_process: int | None,
     no_explorer: bool,
     traces: bool,
     keep_blocks: int | None,
@@ -97,7 +101,7 @@ def up(
             "FLOBC_DP_EPSILON has no effect, because flobc up gives all trainers the chain's budget; unset it, and use "
             "--dp-epsilon."
         )
-    if slowdowns and (together or 1) > 1:
+    if slowdowns and (trainers_per_process or 1) > 1:
         raise UsageError(
             "The trainers of a process share its workers, so --slowdown would also delay others; leave "
             "--trainers-per-process out."
@@ -106,19 +110,30 @@ def up(
     given = add_own_data(given, own)
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}
+
     if is_run_directory(root):
-        require_same(root, given, ledgers, together, keep_blocks, forget_updates=forget_updates, slowdowns=slowdowns)
+        require_same_settings(
+            root,
+            given,
+            ledgers=ledgers,
+            trainers_per_process=trainers_per_process,
+            keep_blocks=keep_blocks,
+            forget_updates=forget_updates,
+            slowdowns=slowdowns,
+        )
         mark_own(root)
     else:
-        create_system(root, *resolve(given, purpose="system"), ledgers or 1, slowdowns=slowdowns)
+        settings, task = resolve(given, purpose="system")
+        create_system(root, settings, task, ledgers or 1, slowdowns=slowdowns)
+
     try:
         plan = start_system(
             root,
             ledgers or 1,
             console.say,
-            together or 1,
-            not no_explorer and has_extra("explorer"),
-            traces,
+            trainers_per_process=trainers_per_process or 1,
+            explorer=not no_explorer and has_extra("explorer"),
+            traces=traces,
             keep_updates=not forget_updates,
             keep_blocks=keep_blocks or 0,
             rounds=rounds,
@@ -131,38 +146,51 @@ def up(
                 f"or stop all with: flobc down --dir {root}"
             )
         raise
+    _print_system(root, plan, console)
+
+
+def _print_system(root: Path, plan: SystemPlan, console: Console) -> None:
+    """Print the addresses of a running system, and what to do next."""
     explorer = f"http://{plan.explorer}" if plan.explorer else None
     genesis = load_genesis(root)
     traffic = compute_traffic(genesis, len(genesis.validators))
     data = {"directory": str(root), "processes": list_processes(root), "explorer": explorer, "traffic": asdict(traffic)}
-    lines = (
+
+    lines = [
         f"The system in {root} is running: Kafka {plan.kafka}, Redis {plan.redis}, ledger {plan.ledgers[0]}.",
         f"Traffic: {traffic}.",
-        *([f"Open it in a browser: {explorer}"] if explorer else []),
-        f"Show its state with: flobc status {root}   Stop it with: flobc down --dir {root}",
-    )
+    ]
+    if explorer:
+        lines.append(f"Open it in a browser: {explorer}")
+    lines.append(f"Show its state with: flobc status {root}   Stop it with: flobc down --dir {root}")
     console.answer(data, "\n".join(lines))
 
 
-def require_same(
+def require_same_settings(
     root: Path,
     given: Given,
-    ledgers: int | None,
-    together: int | None,
-    keep_blocks: int | None,
     *,
+    ledgers: int | None,
+    trainers_per_process: int | None,
+    keep_blocks: int | None,
     forget_updates: bool,
     slowdowns: tuple[str, ...],
 ) -> None:
-    """Check that a stored system has the requested settings. **Raises** UsageError."""
+    """Check that a stored system has the settings that the user gave. An option that was not given fits any.
+
+    Raises:
+        UsageError: If a setting differs, or the directory holds a run.
+    """
     if not (root / "nodes").is_dir():
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
     if not is_system_directory(root):
         resolve(given, directory=root, purpose="system")
         return
+
     plan = load_plan(root)
     others = {name: value for name, value in given.items() if name != "trainers"}  # scaling changes their number
     resolve(others, directory=root, purpose="system", in_force=read_configuration(root, given))
+
     if given.get("trainers") not in (None, plan.trainers):
         raise UsageError(
             f"The system in {root} has --trainers {plan.trainers}, but you asked for --trainers {given['trainers']}; "
@@ -170,7 +198,7 @@ def require_same(
         )
     if ledgers not in (None, len(plan.ledgers)):
         raise UsageError(f"The system in {root} has {show_count(len(plan.ledgers), 'ledger')}; leave --ledgers out.")
-    if together not in (None, plan.trainers_per_process):
+    if trainers_per_process not in (None, plan.trainers_per_process):
         raise UsageError(
             f"The system in {root} has {show_count(plan.trainers_per_process, 'trainer')} in a process; "
             "leave --trainers-per-process out."
@@ -189,13 +217,17 @@ def require_same(
 def read_configuration(root: Path, given: Given) -> Configuration | None:
     """Return a system's validators and params in force, or None if no plan can have changed a given value.
 
-    So a system whose chain is unreadable still starts without these options. **Raises** UsageError.
+    So a system whose chain is unreadable still starts without these options.
+
+    Raises:
+        UsageError: If the chain is needed, but cannot be read.
     """
     of_members = ("validators", "sizes", "known_to_differ")
     flags = [PARAMETERS[name].flag for name in given if PARAMETERS[name].is_of_chain or name in of_members]
     genesis = load_genesis(root)
     if not flags or not find_sealed_height(root, get_chain_id(genesis)):
         return None
+
     # A stopped system's blocks are computed from its log, with its rules.
     allow_stored_code(root, given.get("task"), given.get("attack", ()))
     try:
@@ -212,9 +244,9 @@ def read_configuration(root: Path, given: Given) -> Configuration | None:
 @system_option(required=True)
 def down(root: Path, console: Console) -> None:
     """Stop a system that flobc up started. Its data stays, and flobc up starts it again."""
-    is_running = any(number is not None for number in list_processes(root).values())
+    is_running = any(pid is not None for pid in list_processes(root).values())
     killed = stop_system(root, console.say) if is_running else []
-    shown = f"Stopped. Start it again with: flobc up --dir {root}"
+
     if not is_running:
         shown = f"The system in {root} is not running, so nothing was stopped. Start it with: flobc up --dir {root}"
     elif killed:
@@ -222,4 +254,6 @@ def down(root: Path, console: Console) -> None:
             f"Stopped. These services took too long and were killed: {', '.join(killed)}. "
             f"Start the system again with: flobc up --dir {root}"
         )
+    else:
+        shown = f"Stopped. Start it again with: flobc up --dir {root}"
     console.answer({"directory": str(root), "killed": killed}, shown)

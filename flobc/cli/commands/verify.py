@@ -55,7 +55,11 @@ class Pins:
     federation_version: bytes | None
 
     def require_version(self, study: StartedStudy | None) -> None:
-        """Check ``--federation-version``. **Raises** VerificationError."""
+        """Check ``--federation-version``.
+
+        Raises:
+            VerificationError: If it was given, and there is no study or the study has another version.
+        """
         if self.federation_version is None:
             return
         if study is None:
@@ -111,20 +115,22 @@ def verify(
     """
     locations = location.list_parts(more)
     tls = _read_tls(locations)
-    if folders := [each.path for each in locations if each.path is not None and is_model_folder(each.path)]:
+    paths = [each.path for each in locations if each.path is not None]
+
+    if any(map(is_model_folder, paths)):
         _require_alone(locations)
         if full or key_file or secrets:
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
-        _verify_folder(folders[0], pins, console)
-        return
-    if folders := [each.path for each in locations if each.path is not None and is_study_folder(each.path)]:
+        _verify_model_folder(paths[0], pins, console)
+    elif any(map(is_study_folder, paths)):
         _require_alone(locations)
         if key_file or secrets:
             raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
-        _verify_study_folder(folders[0], pins, console, full=full)
-        return
-    reader, segments = open_segments([*map(_get_source, locations)], lambda: tls, key_file, secrets)
-    _verify_chain(reader, segments, locations[0].path, pins, console, full=full)
+        _verify_study_folder(paths[0], pins, console, full=full)
+    else:
+        sources = [_get_source(each) for each in locations]
+        reader, segments = open_segments(sources, lambda: tls, key_file, secrets)
+        _verify_chain(reader, segments, locations[0].path, pins, console, full=full)
 
 
 def _verify_chain(
@@ -135,6 +141,7 @@ def _verify_chain(
         with damage_breaks(0, "STUDY-11"):
             study = _find_study(reader, pins.federation)
         pins.require_version(study)
+
         sites = _list_sites(study, path)
         totals = SiteTotals()
         table = None
@@ -154,8 +161,11 @@ def _verify_chain(
         for warning in report.warnings:
             console.warn(warning)
         _require_complete(report, study)
+
     data = _describe_report(report) | {"site_table": describe_site_table(table)}
-    root = "" if path is None else f"{path if path.is_dir() else path.parent}/"
+    root = ""
+    if path is not None:
+        root = f"{path if path.is_dir() else path.parent}/"
     shown = [
         *show_verdict("a chain, not an exported model or results", report.files, root),
         *show_report(report, full=full),
@@ -167,6 +177,7 @@ def _verify_chain(
             console.warn(warning)
     elif table is not None:
         shown.append(("names of sites", f"from {SITE_NODES}, which is not signed"))
+
     _answer(console, data, shown, pins.list_limits(study, has_blocks=True))
     if not console.json:
         print_site_table(table)
@@ -196,7 +207,8 @@ def _describe_report(report: VerifyReport) -> dict[str, object]:
 
 
 def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
-    if study is not None and (lacking := report.certificate_only):
+    lacking = report.certificate_only
+    if study is not None and lacking:
         sentence = f"the updates of {count_blocks(lacking)} cannot be read here; {_advise_recomputing(study)}."
         raise IncompleteError(lacking[0], "full verification", sentence)
     require_complete(report)
@@ -239,13 +251,17 @@ def _advise_recomputing(study: StartedStudy) -> str:
     return advise_recomputing(study.proposed.proposal)
 
 
-def _verify_folder(folder: Path, pins: Pins, console: Console) -> None:
+def _verify_model_folder(folder: Path, pins: Pins, console: Console) -> None:
     from flobc.model_export.proof import verify_model  # noqa: PLC0415
 
     with _answering_failure(console):
         report = verify_model(folder, pins.chain_id, pins.federation)
-        require_head((*report.history.headers, *filter(None, [report.head])), pins.head)
+        headers = list(report.history.headers)
+        if report.head:
+            headers.append(report.head)
+        require_head(headers, pins.head)
         pins.require_version(report.study)
+
     warnings = [*list_model_warnings(report), *pins.list_warnings(report.study)]
     for warning in warnings:
         console.warn(warning)
@@ -263,6 +279,7 @@ def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bo
         raise UsageError(
             f"--head pins one chain, but {folder} has no {STUDY}; for a series, verify each of its studies."
         )
+
     with _answering_failure(console):
         report = verify_export(folder, pins.federation)
         for delivery in report.deliveries:
@@ -271,9 +288,11 @@ def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bo
         require_head(report.headers, pins.head)
         if report.incomplete:
             raise report.incomplete
+
     study = report.deliveries[0].outcome.study
     if full and study.proposed.proposal.rounds:
         raise UsageError(f"A study's folder has no updates; {_advise_recomputing(study)}.")
+
     warnings = [*report.unchecked, *pins.list_warnings(study)]
     for warning in warnings:
         console.warn(warning)
@@ -283,6 +302,7 @@ def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bo
 
 @contextmanager
 def _answering_failure(console: Console) -> Iterator[None]:
+    """Context manager: with ``--json``, print a failed verification as data before the error ends the command."""
     try:
         yield
     except VerificationError as error:
@@ -299,28 +319,28 @@ def describe_rejected(count: int) -> str:
 
 
 def show_report(report: VerifyReport, *, full: bool) -> Fields:
-    """Return the results of verification as names and values for users."""
+    """Yield the results of verification as names and values for users."""
     log = ", and the log that led to them"
     if report.log_lost:
         log = f", and the log that led to all but {count_blocks(report.log_lost)}"
     if report.unlogged:
         count = report.blocks_checked - len(report.unlogged)
         log = f", and the log that led to the first {count}" if count else "; there was no log to check"
+
     models = f"{len(report.recomputed)} recomputed, each with the same digest" if full else "not recomputed"
     if report.forgotten:
         models += f"; not {count_blocks(report.forgotten)}, because updates were forgotten on request"
-    return (
-        ("chain", report.chain.hex()),
-        ("height", report.height),
-        ("head", report.head.hex()),
-        ("blocks", f"{report.blocks_checked} checked: links, certificates, bodies{log}"),
-        *(
-            [("reconfigured", f"by block {', '.join(map(str, report.reconfigurations))}")]
-            if report.reconfigurations
-            else []
-        ),
-        ("models", models if full else f"{models}; to recompute them, run flobc verify --full"),
-        ("records", describe_rejected(report.rejected_records)),
-        ("updates", report.readers),
-        *([] if report.epsilon is None else [("privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}")]),
-    )
+    if not full:
+        models += "; to recompute them, run flobc verify --full"
+
+    yield "chain", report.chain.hex()
+    yield "height", report.height
+    yield "head", report.head.hex()
+    yield "blocks", f"{report.blocks_checked} checked: links, certificates, bodies{log}"
+    if report.reconfigurations:
+        yield "reconfigured", f"by block {', '.join(map(str, report.reconfigurations))}"
+    yield "models", models
+    yield "records", describe_rejected(report.rejected_records)
+    yield "updates", report.readers
+    if report.epsilon is not None:
+        yield "privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}"

@@ -1,4 +1,4 @@
-"""``flobc ops``: the commands of those who operate a system."""
+"""``flobc ops``: the commands for a system's operators."""
 
 import click
 

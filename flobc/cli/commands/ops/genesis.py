@@ -78,6 +78,7 @@ def genesis(
             "flobc ops genesis takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
             "rate, because flobc up sets when services stop training; leave it out."
         )
+
     settings, task = resolve(given, purpose="system")
     if operator is not None:
         settings = set_members(settings, operator=read_public_key("--operator", operator))
@@ -90,10 +91,11 @@ def genesis(
 
 def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: GivenNames, console: Console) -> None:
     """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
-    create_system(root, settings, task, 0, names)
-    made = load_genesis(root)
-    chain = get_chain_id(made).hex()
-    influence = describe_influence(made.params, made.trainers)
+    create_system(root, settings, task, ledgers=0, names=names)
+
+    written = load_genesis(root)
+    chain = get_chain_id(written).hex()
+    influence = describe_influence(written.params, written.trainers)
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
@@ -105,12 +107,14 @@ def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: Give
 def read_public_key(flag: str, given: str) -> bytes:
     """Return a public key. ``given`` is the key in hex, or the path of a file that holds it.
 
-    **Raises** UsageError if ``given`` is neither, or if the file holds a secret key.
+    Raises:
+        UsageError: If ``given`` is neither, or if the file holds a secret key.
     """
     path = expand_path(given)
     if not path.is_file():
         kind = dataclasses.replace(digest(), expected="a public key of 64 hex digits or a file that holds one")
         return bytes(kind.read(flag, given))
+
     with path.open("rb") as file:
         text = file.read(_MAX_KEY_BYTES).decode(errors="replace").strip()
     if text.startswith("flobc-ed25519-seed:"):

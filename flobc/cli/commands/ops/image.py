@@ -32,7 +32,11 @@ def build_recipe(
     validator_image: str | None,
     **others: object,
 ) -> Recipe:
-    """Return the options as a recipe, with their defaults. **Raises** UsageError."""
+    """Return the options as a recipe, with their defaults.
+
+    Raises:
+        UsageError: If ``--push`` has no registry, or the validator's image does not follow from the trainer's.
+    """
     if others["push"] and "/" not in (name or ""):
         raise UsageError("--push needs a registry; give it with --tag, such as registry.example.org/team/mine.")
     if validator_image is None:
@@ -72,17 +76,20 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
         check_parent_folder(values_file)
     if values_file.exists() and not (values_file.is_file() and values_file.read_bytes().startswith(_HEADING.encode())):
         raise UsageError(f"{values_file} exists, and this command did not write it; choose another name with --values.")
+
     built = build_task_image(recipe, console.say)
     measured = built.measured
     values = build_values(built.task, built.reference, measured, trainers)
     write_atomically(values_file, [(_HEADING + write_data(values)).encode()])
     values_file.chmod(0o644)
+
     timeout_s = PARAMETERS["round_timeout"].default / 1000
     if 2 * measured.training_s > timeout_s:
         console.warn(
             f"One round of training took {measured.training_s:.0f} s, and rounds end after {timeout_s:.0f} s by "
             f"default; set chain.roundTimeout to {3 * measured.training_s:.0f}s in your values."
         )
+
     limits = (
         f"{role} {values[role]['resources']['limits']['memory']}" for role in ("trainers", "validators", "genesis")
     )

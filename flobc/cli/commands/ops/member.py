@@ -80,6 +80,7 @@ def invite(
     """Sign an invitation for new trainers. Give --ledger if a plan has changed the chain's admission."""
     operator = load_key_file(key_file)
     invitation = create_invitation(out, _read_state(read_genesis(genesis_path), ledger), operator, joins, until)
+
     data = {
         "invitation": str(out),
         "chain": invitation.chain.hex(),
@@ -95,7 +96,7 @@ def invite(
 
 
 def _read_state(genesis: Genesis, ledger: str | None) -> ChainState:
-    """Return the newest certified state, or that of the genesis if no ledger is given. **Raises** TransientError."""
+    """Return the newest certified state, or that of the genesis if no ledger is given."""
     if ledger is None:
         return build_initial_state(genesis)
     with closing(LedgerClient(split_addresses(ledger), find_tls())) as client:
@@ -121,29 +122,34 @@ def forget(
         raise UsageError("The updates of this chain are masked, so no validator keeps a key that it could forget.")
     if get_protection(chain.genesis.params) is PUBLIC:
         raise UsageError("The updates of this chain are not encrypted, so copies of them can always be read.")
+
     state = chain.read_state()
     if compute_updates_window_s(state.params.sync) is None:
         raise UsageError(
             "This chain accepts updates of any age, so validators keep the keys of all of them and can forget none; "
             "change --max-staleness first (flobc ops reconfigure --help)."
         )
+
     members = load_members(chain, key_files, trainer, state)
     height = state.core.height
     before = height + 1 if before is None else before
     if before > height + 1:
         raise UsageError(f"--before {before} is above the next block, {height + 1}; only existing updates can go.")
+
     requests = [sign(Forget(get_chain_id(chain.genesis), key.public_key, before), key) for key in members]
     console.say("Waiting for a block that contains the request ...")
     state = chain.send(requests, is_asked, timeout_s)
-    effective = min(get_forgotten_before(state, key.public_key) for key in members)
-    names = ", ".join(state.get_name(key.public_key) for key in members)
-    shown = f"The validators will forget updates from bases below {before} as soon as no block can use them."
-    if effective < before:
+
+    is_in_force = all(get_forgotten_before(state, key.public_key) >= before for key in members)
+    if is_in_force:
+        shown = f"The validators will forget updates from bases below {before} as soon as no block can use them."
+    else:
+        names = ", ".join(state.get_name(key.public_key) for key in members)
         shown = (
             f"Noted for {names}. All updates below {before} will be forgotten when {state.quorum} of "
             f"{show_count(len(state.validators), 'validator')} have asked for it."
         )
-    console.answer({"before": before, "in_force": effective >= before, "height": state.height}, shown)
+    console.answer({"before": before, "in_force": is_in_force, "height": state.height}, shown)
 
 
 def is_asked(state: ChainState, request: Request) -> bool:
@@ -189,13 +195,20 @@ def grant_audit(
         raise UsageError("The updates of this chain are not encrypted, so every auditor can read them anyway.")
     if out is not None and chain.root is None and secrets is None:
         raise UsageError("--out needs the secrets of the updates; give FLOBC_DATA/secrets with --secrets.")
+
     state = chain.read_state()
     members = load_members(chain, key_files, None, state)
     if last > state.height:
         raise UsageError(f"The chain has only {state.height} blocks; choose --blocks up to there.")
-    requests = [sign(grant, key) for key in members if (grant := build_grant(state, key, auditor, first, last))]
+
+    requests = []
+    for validator in members:
+        grant = build_grant(state, validator, auditor, first, last)
+        if grant is not None:
+            requests.append(sign(grant, validator))
     console.say("Waiting for a block that contains the approval ...")
     state = chain.send(requests, is_approved, timeout_s)
+
     approvals = count_approvals(state, auditor, first, last)
     data = {"approvals": approvals, "quorum": state.quorum, "in_force": approvals >= state.quorum}
     if approvals < state.quorum:
@@ -205,6 +218,7 @@ def grant_audit(
     if out is None:
         console.answer(data, f"{approvals} validators approve this, so it is in force.")
         return
+
     known = read_secrets(chain, secrets, first, last)
     create_private_file(out, "audit", encode_grant(get_chain_id(chain.genesis), auditor, known))
     shown = f"{out} opens {show_count(len(known), 'update')} for {short_id(auditor)}, and for nobody else."
@@ -223,7 +237,9 @@ def build_grant(state: ChainState, validator: Identity, auditor: bytes, first: i
 def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: int) -> dict[bytes, bytes]:
     """Return the known secrets of the updates in these blocks, by update id.
 
-    **Raises** UsageError if none is known, VerificationError if the ledgers give a false block.
+    Raises:
+        UsageError: If none is known.
+        VerificationError: If the ledgers give a false block.
     """
     tls = find_tls()
     reader = open_chain(chain.root) if chain.root is not None else LedgerReader(chain.ledgers, tls, chain.genesis)
@@ -234,6 +250,7 @@ def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: 
         blocks = [read_certified_block(reader, height) for height in range(first, last + 1)]
         updates = [decision.update for block in blocks for decision in block.body.decisions]
         known = {update: secrets[update] for update in updates if update in secrets}
+
     if not known:
         raise UsageError("No secrets of these updates are stored; validators store them only with FLOBC_KEEP_UPDATES.")
     return known

@@ -114,11 +114,14 @@ def propose(
         raise UsageError("--trainer and --sizes need each other; give both, with one number for each key.")
     by_trainer = match_sizes(trainer, sizes)
     differing = None if known_to_differ is None else _read_keys("--known-to-differ", known_to_differ)
+
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
     steered = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
-    params = change_params(state.params, {name: value for name, value in given.items() if name not in steered})
+    of_chain = {name: value for name, value in given.items() if name not in steered}
+    params = change_params(state.params, of_chain)
     training = choose_training(state, steered, location.path, named, console) if steered else None
+
     changes = Changes(
         add_validators=[node.key for node in add_validator],
         remove_validators=remove_validator,
@@ -131,6 +134,7 @@ def propose(
     )
     plan = build_plan(state, changes, params)
     save_plan_file(out, plan)
+
     hint = (
         f"{state.quorum} of the {len(state.validators)} validators must approve the plan with: flobc ops reconfigure "
         f"approve {out} --key KEY --genesis FILE --kafka HOST:PORT --ledger HOST:PORT"
@@ -177,20 +181,24 @@ def approve(
     state = chain.read_state()
     validate_plan(state, plan)
     validators = load_members(chain, key_files, None, state)
+
     if not yes:
         print_plan(console, state, plan, {})
         raise UsageError("Nothing is approved yet; check the plan, then add --yes.")
+
     require_rules(plan.configuration.params)  # a validator without their code would stop when the plan takes effect
     if wait and chain.root is not None:
         require_more_blocks(chain.root, state.chain)
     with chain.open_log() as log:
         send_approvals(log, state, plan, validators)
+
     if not wait:
         hint = (
             f"A block carries out the plan when {state.quorum} validators approve it; see: flobc ops reconfigure status"
         )
         print_plan(console, state, plan, {"approved_by": len(validators)}, hint)
         return
+
     with chain.open_ledger() as ledger:
         after = wait_for_plan(chain.genesis, ledger, plan, timeout_s, console.say)
     if after.configuration != plan.configuration or not is_carried_out(after, plan):
@@ -224,14 +232,16 @@ def status(location: ChainLocation, console: Console) -> None:
     """
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
-    approved = {key: entry.plan for key, entry in state.core.approvals.items()}
-    approvals = {key.hex(): plan.hex() if (plan := approved.get(key)) else None for key in state.validators}
+
+    approved = {key: entry.plan.hex() for key, entry in state.core.approvals.items() if entry.plan}
+    approvals = {key.hex(): approved.get(key) for key in state.validators}
     scheduled = state.core.scheduled
     progress = None if scheduled is None else describe_progress(state, scheduled.plan)
     changes = [item.header.height for item in state.reconfigurations]
     data = {"height": state.height, "reconfigurations": changes, "approvals": approvals, "scheduled_plan": progress}
     training = list_train_settings(decode_train_settings(state.configuration.training))
     named = {key.hex(): state.get_name(key) for key in state.validators}
+
     shown = [
         ("height", state.height),
         ("reconfigured by", f"block {', '.join(map(str, changes))}" if changes else "no block"),
@@ -256,9 +266,9 @@ def print_plan(console: Console, state: ChainState, plan: Plan, more: dict[str, 
         name = node_names.get(text.partition(":")[0])
         return text if name is None else f"{name}={text}"
 
-    shown = [
-        (field.replace("_", " "), ", ".join(map(name_node, value)) if isinstance(value, list) else value)
-        for field, value in data.items()
-        if field != "names" and value not in ("", [])
-    ]
+    shown = []
+    for field, value in data.items():
+        if field != "names" and value not in ("", []):
+            text = ", ".join(map(name_node, value)) if isinstance(value, list) else value
+            shown.append((field.replace("_", " "), text))
     console.answer(data, shown, hint=hint)

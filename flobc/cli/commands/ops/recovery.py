@@ -49,6 +49,7 @@ def rebuild_ledger(
         check_server(client)
         if wipe:
             console.say(f"Deleted {show_count(client.forget_all(), 'key')} of this chain in Redis at {client.address}.")
+
         stores = build_stores(client, source.genesis)
         with show_steps("rebuilding", console) as progress:
             report = rebuild(source, stores, progress)
@@ -58,6 +59,7 @@ def rebuild_ledger(
                 f"the store has {show_count(beyond, 'newer block')} that the source does not have; none was deleted"
             )
         client.close()
+
     fields = {
         "chain": report.chain.hex(),
         "height": report.height,
@@ -70,9 +72,16 @@ def rebuild_ledger(
 
 
 def open_source(given: str | None, kafka: str | None, genesis_path: Path | None, validators: str | None) -> ChainReader:
-    """Return the source to read the chain from. **Raises** UsageError, DataError, TransientError."""
+    """Return the source to read the chain from.
+
+    Raises:
+        UsageError: If there is not exactly one source, or it lacks an option, or holds another chain.
+        DataError: If a file cannot be read.
+        TransientError: If the ledger or Kafka does not answer.
+    """
     if (given is None) == (kafka is None):
         raise UsageError("flobc ops rebuild-ledger needs one source: a path, a ledger's address, or --kafka ADDRESS.")
+
     if given is not None and not parse_ledgers(given):
         source = open_rebuild_source(expand_path(given))
         if genesis_path is not None and get_chain_id(read_genesis(genesis_path)) != get_chain_id(source.genesis):
@@ -81,11 +90,13 @@ def open_source(given: str | None, kafka: str | None, genesis_path: Path | None,
                 f"{given} holds chain {get_chain_id(source.genesis).hex()[:12]}, not the chain of --genesis."
             )
         return source
+
     if genesis_path is None:
         raise UsageError("--genesis PATH is missing; a chain from a server is checked against its genesis.")
     genesis = read_genesis(genesis_path)
     if kafka is None:
         return LedgerReader(split_addresses(given or ""), find_tls(), genesis)
+
     if validators is None:
         raise UsageError(
             "--validator-addresses is missing; Kafka stores no models, so name validators that serve them."

@@ -49,7 +49,11 @@ class ScalingTarget:
         )
 
     def refuse_cluster_options(self, **more: str | None) -> None:
-        """Check that no option for Kubernetes is given, also none of ``more``. **Raises** UsageError."""
+        """Check that no option for Kubernetes is given, also none of ``more``.
+
+        Raises:
+            UsageError: If one is given.
+        """
         for name, value in ({"release": self.release.name, "chart": self.chart} | more).items():
             if value is not None:
                 raise UsageError(
@@ -93,6 +97,7 @@ def scale(
     wanted = {role: count for role, count in counts.items() if count is not None}
     if not wanted:
         raise UsageError("flobc ops scale needs a number of nodes; give --trainers N or --validators N.")
+
     scaler = build_scaler(target, timeout_s, console)
     before = {role: scaler.get_replicas(role) for role in wanted}
     local_scaler.scale(scaler, wanted, timeout_s)
@@ -109,7 +114,11 @@ def show_running(count: int, role: str) -> str:
 
 
 def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> Scaler:
-    """Return the object that scales the given system or release. **Raises** UsageError."""
+    """Return the object that scales the given system or release.
+
+    Raises:
+        UsageError: If neither or both are named, or the system is not running.
+    """
     if target.root is not None:
         target.refuse_cluster_options()
         root = target.root
@@ -117,6 +126,7 @@ def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> S
         if get_server(root, "kafka").pid is None:
             raise UsageError(f"The system in {root} is not running; start it with: flobc up --dir {target.root}")
         return scaler
+
     if target.release.name is None:
         raise UsageError("Say what to scale: --dir DIR on this machine, or --release NAME on Kubernetes.")
     from flobc.adapters.kubernetes import KubernetesScaler  # noqa: PLC0415 - an optional package
@@ -171,21 +181,28 @@ def load_test(
 def open_system(
     plan: LoadPlan, target: ScalingTarget, ledger: str | None, kafka: str | None, keep: bool, console: Console
 ) -> Iterator[Target]:
-    """Yield the system to measure: a release, a running system, or a new system to start. **Raises** UsageError."""
+    """Yield the system to measure: a release, a running system, or a new system to start.
+
+    Raises:
+        UsageError: If an option or a key of the plan does not apply to this kind of system.
+    """
     from flobc.ops.load_test.targets import OwnSystem, RunningRelease, RunningSystem  # noqa: PLC0415 - optional packages
 
-    unread = [f"system.{name}" for name in plan.system.list_given()] + (["--keep"] if keep else [])
+    unread = [f"system.{name}" for name in plan.system.list_given()]
+    if keep:
+        unread.append("--keep")
     if unread and (target.root or target.release.name):
         raise UsageError(
             f"A system that exists already is measured as it is; leave out {', '.join(unread)}, or let the load test "
             "start its own system."
         )
+
     if target.root is not None:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         yield RunningSystem(target.root, plan, console.say)
     elif target.release.name is not None:
         helm = target.find_helm(plan.ready_timeout_s)
-        yield RunningRelease(target.release.found, plan, console.say, ledger, kafka, helm)
+        yield RunningRelease(target.release.found, plan, console.say, ledger=ledger, kafka=kafka, helm=helm)
     else:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         folder = Path(tempfile.mkdtemp(prefix="flobc-load-"))
