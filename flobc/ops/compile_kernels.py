@@ -1,6 +1,6 @@
 """Fill the cache of kernels for every codec, aggregation rule and server optimiser. Images and sites run this.
 
-**Example**: ``XDG_CACHE_HOME=/usr/local/share python -m flobc.ops.compile_kernels``
+Usage: ``XDG_CACHE_HOME=/usr/local/share python -m flobc.ops.compile_kernels``
 """
 
 from __future__ import annotations

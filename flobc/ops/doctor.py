@@ -79,6 +79,20 @@ from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import show_count
 from flobc.version import __version__
 
+MIN_BUFFER_BYTES = 1_000_000
+"""A connection carries one buffer per round trip. With this size, that is 10 MB/s at 100 ms."""
+NEWEST_RECORDS = 500
+"""How many records of the log are searched for the last seal."""
+SKEW_S = 2.0
+"""Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
+LAG = 3
+"""How many blocks a ledger may lag behind another while the chain grows."""
+VOTE_BLOCKS = 20
+"""How many blocks are searched for votes. A round can close before the slowest validator votes."""
+MAX_NAMED = 5
+CONVERGENCE = "convergence"
+"""The name of the check that says that the model has converged."""
+_LOG_TAIL_BYTES = 4_096
 _TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
 
 Level = Literal["ok", "warning", "problem"]
@@ -86,15 +100,19 @@ Level = Literal["ok", "warning", "problem"]
 
 @dataclass(frozen=True)
 class CheckResult:
-    """The result of one check; ``fix`` is a command that solves the problem, if there is one."""
+    """The result of one check.
+
+    Attributes:
+        level: Only a ``problem`` changes the command's exit code.
+        check: What was checked, in a few words.
+        message: What was found, and what to do about it.
+        fix: A command that solves the problem, if there is one.
+    """
 
     level: Level
     check: str
     message: str
     fix: str | None = None
-
-
-_LAST_BYTES = 4_096
 
 
 def check_versions() -> Iterator[CheckResult]:
@@ -115,6 +133,7 @@ def check_store(usage: Usage, root: Path | None) -> CheckResult:
     check = f"space of {usage.store}"
     if not usage.is_full and (days_left is None or days_left > SOON_DAYS):
         return CheckResult("ok", check, show_record(record))
+
     fixes = {"disk": f"du -sh {root}/*", "redis": f"redis-cli CONFIG SET maxmemory {2 * usage.limit_bytes}"}
     todo = f"{show_record(record)}; delete files there or give it more space."
     return CheckResult("problem" if usage.is_full else "warning", check, todo, fixes.get(usage.store))
@@ -138,6 +157,7 @@ def check_keys(root: Path) -> Iterator[CheckResult]:
             yield CheckResult("problem", check, f"other users can read the secret key {path}.", f"chmod 600 {path}")
         else:
             sound += 1
+
     if sound:
         yield CheckResult("ok", "keys", f"{sound} of {len(paths)} usable and private")
 
@@ -148,9 +168,9 @@ def check_processes(root: Path) -> Iterator[CheckResult]:
     for name, pid in processes.items():
         if pid is None:
             reason = read_exit_reason(root / "nodes" / name / "log")
-            yield CheckResult(
-                "problem", name, f"does not run{reason and f'; it ended with: {reason}'}.", f"flobc up --dir {root}"
-            )
+            message = f"does not run; it ended with: {reason}." if reason else "does not run."
+            yield CheckResult("problem", name, message, f"flobc up --dir {root}")
+
     running = sum(pid is not None for pid in processes.values())
     if running:
         yield CheckResult("ok", "processes", f"{running} of {len(processes)} run")
@@ -170,22 +190,15 @@ def read_exit_reason(log: Path) -> str:
     """Return the error with which a service ended, or an empty string when its log does not end with an error."""
     try:
         with log.open("rb") as file:
-            file.seek(max(0, log.stat().st_size - _LAST_BYTES))
-            last = (file.read().decode(errors="replace").splitlines() or [""])[-1]
+            file.seek(max(0, log.stat().st_size - _LOG_TAIL_BYTES))
+            lines = file.read().decode(errors="replace").splitlines()
     except OSError:
         return ""
-    program, _, sentence = last.partition(": ")
+    if not lines:
+        return ""
+
+    program, _, sentence = lines[-1].partition(": ")
     return sentence.rstrip(".") if program.startswith("flobc-") else ""
-
-
-MIN_BUFFER_BYTES = 1_000_000
-"""A connection carries one buffer per round trip. With this size, that is 10 MB/s at 100 ms."""
-NEWEST_RECORDS = 500
-"""How many records of the log are searched for the last seal."""
-SKEW_S = 2.0
-"""Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
-LAG = 3
-"""How many blocks a ledger may lag behind another while the chain grows."""
 
 
 def check_kafka(
@@ -197,7 +210,12 @@ def check_kafka(
 ) -> Iterator[CheckResult]:
     """Yield whether Kafka answers and has room, whether the chain's topics are sound, and whether the chain grows.
 
-    ``rounds`` is the height at which training ends, if it does. ``client`` knows the chain's reconfigurations.
+    Args:
+        address: Kafka's address. Credentials and certificates come from the environment, as for services.
+        genesis: The chain's genesis. Without it, topics and progress are not checked.
+        root: The directory of a local system, whose earlier measurements show how fast the disk fills.
+        rounds: The height at which training ends, if it does.
+        client: Knows the chain's reconfigurations. By default, the validators of the genesis are assumed.
     """
     pauses_s: list[float] = []
     try:
@@ -209,18 +227,21 @@ def check_kafka(
     except FlobcError as error:
         yield CheckResult("problem", "Kafka", str(error))
         return
+
     try:
         yield from _check_kafka_certificates(settings)
         yield from check_socket_buffers(read_socket_buffers(settings))
         yield from (check_store(usage, root) for usage in list_volumes(settings))
     except FlobcError as error:  # the other brokers may serve the chain
         yield CheckResult("warning", "Kafka's brokers", f"one of them does not answer: {error}")
+
     if genesis is None:
         yield CheckResult(
             "warning", "topics and progress", "not checked, because the genesis is missing; give --genesis."
         )
     else:
         yield from _check_topics(settings, client or LightClient(genesis), genesis, rounds)
+
     if pauses_s:
         yield CheckResult("warning", "Kafka's quota", describe_throttling(f"this command for {sum(pauses_s):.1f} s"))
 
@@ -251,15 +272,20 @@ def check_server_certificates(
     server_name: str | None = None,
 ) -> Iterator[CheckResult]:
     """Yield when the servers' certificates expire. Other checks report a server that makes no TLS connection."""
+    connect = connect_directly if proxy is None else proxy.connect
     for address in addresses:
-        expiry_s = ask_for_expiry(address, context, connect_directly if proxy is None else proxy.connect, server_name)
+        expiry_s = ask_for_expiry(address, context, connect, server_name)
         if expiry_s is not None:
             yield check_expiry(f"certificate of {role} {address}", expiry_s, time.time())
 
 
 def check_expiry(check: str, expiry_s: float, now_s: float) -> CheckResult:
     """Return whether a certificate is valid for long enough."""
-    level: Level = "problem" if expiry_s <= now_s else "warning" if is_expiring(expiry_s, now_s) else "ok"
+    level: Level = "ok"
+    if expiry_s <= now_s:
+        level = "problem"
+    elif is_expiring(expiry_s, now_s):
+        level = "warning"
     return CheckResult(level, check, describe_expiry(expiry_s, now_s))
 
 
@@ -281,14 +307,17 @@ def _check_topics(
     log, updates = get_topic_names(genesis)
     newest = client.get_configuration(get_configured_at(client.reconfigurations) + 1)
     window_s = compute_updates_window_s(newest.params.sync)
+
     for name, partitions, retention_s in ((log, 1, None), (updates, None, window_s)):
         check = f"topic {settings.get_topic(name)}"
         try:
             if not check_topic(settings, name, partitions, retention_s):
                 yield CheckResult("warning", check, "does not exist yet; the first validator that starts creates it.")
                 continue
+
             risks = [CheckResult("warning", check, risk) for risk in list_risks(settings, name, retention_s)]
             yield from risks or [CheckResult("ok", check, "settings are correct")]
+
             copies = check_copies(settings.get_topic(name), describe_replication(settings, name))
             yield copies
             if name == log and copies.level != "problem":
@@ -319,6 +348,7 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
     needed = min(replication.min_in_sync or 1, copies)
     leaderless = [number for number, count in sorted(replication.in_sync.items()) if not count]
     in_sync = min(replication.in_sync.values(), default=0)
+
     if leaderless:
         numbers = ", ".join(map(str, leaderless))
         return CheckResult("problem", check, f"no broker leads the partitions {numbers}; start the missing brokers.")
@@ -327,6 +357,7 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
         return CheckResult("problem", check, todo)
     if in_sync < copies:
         return CheckResult("warning", check, f"only {in_sync} of {copies} are in sync; start the missing brokers.")
+
     if copies < min(COPIES, replication.brokers):
         todo = (
             f"{copies}, although Kafka has {replication.brokers} brokers, so fewer failures lose the topic; add copies."
@@ -338,6 +369,7 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
         todo = f"{copies}, but a record counts when only one has it, so the loss of that broker can lose it."
         alter = f"--alter --entity-type topics --entity-name {name} --add-config min.insync.replicas=2"
         return CheckResult("warning", check, todo, f"kafka-configs.sh --bootstrap-server ADDRESS {alter}")
+
     if copies == 1:
         return CheckResult("ok", check, "1, on the only broker; if its disk is lost, so is the topic")
     return CheckResult("ok", check, f"{copies}, all in sync; a write needs {needed}")
@@ -353,25 +385,27 @@ def check_progress(
     """
     if not records:
         return CheckResult("warning", "progress", "the log is empty, so no validator has begun to work yet.")
+
     certified = _list_certified(client, records)
     height = max(certified, default=0)
     if rounds and height >= rounds:
         return CheckResult("ok", "progress", f"training is finished at block {height}")
+
     since_s = certified.get(height, records[0][0])
     age_s = max(0.0, now_s - since_s)
     limit_s = 60 + 5 * client.get_configuration(height + 1).params.sync.round_timeout_ms / 1000
-    age = (
-        f"block {height} was sealed {age_s:.0f} s ago" if height else f"no block was sealed for at least {age_s:.0f} s"
-    )
+    if height:
+        age = f"block {height} was sealed {age_s:.0f} s ago"
+    else:
+        age = f"no block was sealed for at least {age_s:.0f} s"
     if age_s <= limit_s:
         return CheckResult("ok", "progress", age)
-    return CheckResult(
-        "problem",
-        "progress",
-        f"{age}, so the chain stands still; "
-        "see `flobc docs ChainStalled`. If training is finished, name its last "
-        "height with --rounds. If its validators have changed, give --ledger too.",
+
+    advice = (
+        "see `flobc docs ChainStalled`. If training is finished, name its last height with --rounds. If its "
+        "validators have changed, give --ledger too."
     )
+    return CheckResult("problem", "progress", f"{age}, so the chain stands still; {advice}")
 
 
 def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:
@@ -402,9 +436,10 @@ def check_redis(address: str, genesis: Genesis | None, root: Path | None = None)
         yield from _check_redis_certificates(settings)
         with closing(RedisClient(settings)) as client:
             info = client.get_info()
-            # Valkey also reports the Redis version that it is compatible with
+            # Valkey also reports the Redis version that it is compatible with.
             release = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version")
             yield CheckResult("ok", "Redis", f"answers at {client.address}, version {release}")
+
             yield from check_redis_settings(client)
             yield check_store(measure_redis(info), root)
             seconds, microseconds = client.call("TIME")
@@ -422,13 +457,18 @@ def _check_redis_certificates(settings: RedisSettings) -> Iterator[CheckResult]:
 
 
 def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
-    """Yield whether the server's settings prevent data loss. **Raises** TransientError."""
+    """Yield whether the server's settings prevent data loss.
+
+    Raises:
+        TransientError: If the server stops answering.
+    """
     check = "Redis's settings"
     try:
         check_server(client)
     except FlobcError as error:
         yield CheckResult("problem", check, str(error))
         return
+
     info = client.get_info()
     replicas = int(info.get("connected_slaves", 0))
     if info.get("aof_enabled") or replicas:
@@ -452,7 +492,11 @@ def check_clock(name: str, ahead_s: float) -> CheckResult:
 
 
 def check_grpc_certificates(ledgers: Sequence[str], validators: Sequence[str]) -> Iterator[CheckResult]:
-    """Yield when the certificates for mutual TLS expire. **Raises** UsageError when the settings are wrong."""
+    """Yield when the certificates for mutual TLS expire.
+
+    Raises:
+        UsageError: If the TLS settings are wrong.
+    """
     if (tls := find_tls()) is None:
         return
     yield from check_own_certificates("GRPC", tls.ca, tls.certificate)
@@ -463,7 +507,11 @@ def check_grpc_certificates(ledgers: Sequence[str], validators: Sequence[str]) -
 
 
 def check_serving(role: str, addresses: tuple[str, ...]) -> Iterator[CheckResult]:
-    """Yield which services are not serving. **Raises** UsageError when the TLS files cannot be read."""
+    """Yield which services are not serving.
+
+    Raises:
+        UsageError: If the TLS files cannot be read.
+    """
     tls = find_tls()
     serving = [address for address in addresses if is_serving(address, tls)]
     for address in addresses:
@@ -480,7 +528,8 @@ def check_serving(role: str, addresses: tuple[str, ...]) -> Iterator[CheckResult
 def check_heads(addresses: tuple[str, ...], genesis: Genesis | None) -> Iterator[CheckResult]:
     """Yield whether all ledgers serve the same chain with a valid certificate, and up to which block.
 
-    **Raises** UsageError when the TLS files cannot be read.
+    Raises:
+        UsageError: If the TLS files cannot be read.
     """
     tls = find_tls()
     with ExitStack() as stack:
@@ -495,6 +544,7 @@ def check_heads(addresses: tuple[str, ...], genesis: Genesis | None) -> Iterator
             except FlobcError as error:
                 heads.pop(address, None)
                 yield CheckResult("problem", f"ledger {address}", str(error))
+
         if heads:
             yield from compare_heads(heads, lambda address, height: clients[address].get_block(height))
 
@@ -502,45 +552,43 @@ def check_heads(addresses: tuple[str, ...], genesis: Genesis | None) -> Iterator
 def compare_heads(
     heads: dict[str, Block | None], get_block: Callable[[str, int], Block | None]
 ) -> Iterator[CheckResult]:
-    """Yield whether all ledgers have the same block at the highest height that all of them have reached."""
+    """Yield whether all ledgers have the same block at the highest height that all of them have reached.
+
+    Args:
+        heads: The newest block of each ledger by its address, or None if it has none.
+        get_block: Returns the block of a height from the ledger at an address.
+    """
     heights = {address: 0 if block is None else block.height for address, block in heads.items()}
     common = min(heights.values())
     newest = max(heights.values())
-    head_digests = {}
-    for address in heads if common else ():
-        try:
-            block = get_block(address, common)
-        except FlobcError as error:
-            yield CheckResult("problem", f"ledger {address}", str(error))
-            continue
-        head_digests[address] = b"" if block is None else compute_header_digest(block.header)
-    if len(set(head_digests.values())) > 1:
-        told = ", ".join(f"{address} has {digest.hex()[:12] or 'none'}" for address, digest in head_digests.items())
-        yield CheckResult(
-            "problem",
-            "heads",
-            f"the ledgers disagree on block {common}: {told}; find the wrong store and rebuild it.",
-            "flobc ops rebuild-ledger --help",
-        )
+
+    digests = {}
+    if common:
+        for address in heads:
+            try:
+                block = get_block(address, common)
+            except FlobcError as error:
+                yield CheckResult("problem", f"ledger {address}", str(error))
+            else:
+                digests[address] = b"" if block is None else compute_header_digest(block.header)
+
+    if len(set(digests.values())) > 1:
+        answers = ", ".join(f"{address} has {digest.hex()[:12] or 'none'}" for address, digest in digests.items())
+        message = f"the ledgers disagree on block {common}: {answers}; find the wrong store and rebuild it."
+        yield CheckResult("problem", "heads", message, "flobc ops rebuild-ledger --help")
         return
+
     for address, height in heights.items():
         if newest - height > LAG:
-            yield CheckResult(
-                "warning", f"ledger {address}", f"is at block {height}, but another ledger is at {newest}."
-            )
-    if len(head_digests) == len(heads) or not common:
+            message = f"is at block {height}, but another ledger is at {newest}."
+            yield CheckResult("warning", f"ledger {address}", message)
+    if len(digests) == len(heads) or not common:
         yield CheckResult("ok", "heads", f"all ledgers agree on block {common}")
 
 
 def _require_certified(head: Block | None, genesis: Genesis | None, ledger: LedgerPeer) -> None:
     if head is not None and genesis is not None:
         build_light_client(genesis, ledger).require_certified(head.header, head.certificate)
-
-
-HEARD_BLOCKS = 20
-"""How many blocks ``doctor`` searches for votes. A round can close before the slowest validator votes."""
-MAX_NAMED = 5
-CONVERGENCE = "convergence"
 
 
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
@@ -567,7 +615,11 @@ def describe_backdoor(validator: str, line: str) -> CheckResult:
 def check_participation(
     addresses: tuple[str, ...], genesis: Genesis, root: Path | None = None
 ) -> Iterator[CheckResult]:
-    """Yield which members have not contributed to recent blocks, and the chain's notices. **Raises** UsageError."""
+    """Yield which members have not contributed to recent blocks, and the chain's notices.
+
+    Raises:
+        UsageError: If the TLS files cannot be read.
+    """
     with closing(LedgerClient(addresses, find_tls(), _TIMEOUTS)) as client:
         try:
             state = read_certified_state(genesis, client)
@@ -576,11 +628,12 @@ def check_participation(
             if (proof := client.get_study()) is not None:
                 study = read_study(proof, genesis, ",".join(addresses))
                 annotations = build_annotations(study)
-                yield CheckResult(
-                    "ok", "study", f"{study.proposed.proposal.name}: {', '.join(study.consents)} consented"
-                )
+                consents = f"{study.proposed.proposal.name}: {', '.join(study.consents)} consented"
+                yield CheckResult("ok", "study", consents)
+
             yield from compare_members(state, client)
             yield from check_plans(state)
+
             watch = read_watch(build_light_client(genesis, client), client.get_block, state.height, annotations.sites)
             notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
             yield from check_notices(notices, state.height, annotations)
@@ -654,43 +707,53 @@ def build_convergence_result(
 
 
 def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResult]:
-    """Yield how many trainers recently had an update accepted, and how many validators voted.
-
-    A trainer that was admitted recently is not missed yet, but it does not count as active either. An update
-    counts as accepted also if the backstop then cancelled the step, because that is not its trainer's fault.
-    """
-    span = compute_quiet_span(state.params.sync)
-    trainers = state.core.trainers
-    start = state.height - span
-    heights = range(max(1, state.height - HEARD_BLOCKS + 1), state.height + 1)
+    """Yield how many trainers recently had an update accepted, and how many validators voted."""
+    heights = range(max(1, state.height - VOTE_BLOCKS + 1), state.height + 1)
     blocks = [block for block in map(ledger.get_block, heights) if block is not None]
-    cancelled = [block for block in blocks if block.height > start and block.header.backstop is Backstop.NO_STEP]
+    yield from _check_trainers(state, blocks)
+    yield _check_validators(state, blocks)
+
+
+def _check_trainers(state: ChainState, blocks: Sequence[Block]) -> Iterator[CheckResult]:
+    """Yield how many trainers recently had an update accepted, and how many of these blocks took no step."""
+    span = compute_quiet_span(state.params.sync)
+    start = state.height - span
+    recent = [block for block in blocks if block.height > start]
+    cancelled = [block for block in recent if block.header.backstop is Backstop.NO_STEP]
+
+    # An update counts as accepted also if the backstop then cancelled the step. That is not its trainer's fault.
     held_back = {item.trainer for block in cancelled for item in block.body.decisions if item.reason is Reason.BACKSTOP}
-    active = {
-        key
-        for key, entry in trainers.items()
-        if key in held_back or (entry.last_accepted_height is not None and entry.last_accepted_height > start)
-    }
-    quiet = [
-        state.get_name(key) for key, entry in trainers.items() if key not in active and entry.admitted_height <= start
-    ]
-    yield _describe("trainers", len(active), len(trainers), f"had an update accepted in the last {span} blocks", quiet)
+    active = 0
+    missed = []
+    for key, entry in state.core.trainers.items():
+        if key in held_back or (entry.last_accepted_height is not None and entry.last_accepted_height > start):
+            active += 1
+        elif entry.admitted_height <= start:  # a trainer that was admitted recently is not missed yet
+            missed.append(state.get_name(key))
+    what = f"had an update accepted in the last {span} blocks"
+    yield _describe_activity("trainers", active, len(state.core.trainers), what, missed)
+
     if cancelled:
         cause = "the backstop cancelled it, because the accepted updates together raised the validators' loss"
-        considered = show_count(sum(block.height > start for block in blocks), "block")
+        considered = show_count(len(recent), "block")
         yield CheckResult("ok", "steps", f"{len(cancelled)} of the last {considered} took no step: {cause}")
 
-    heard: set[bytes] = set()
+
+def _check_validators(state: ChainState, blocks: Sequence[Block]) -> CheckResult:
+    """Return how many validators have a vote or a seal in these blocks."""
+    active: set[bytes] = set()
     for block in blocks:
-        heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
-        heard.update(seal.validator for seal in block.certificate)
-    validators = state.validators
-    silent = [state.get_name(key) for key in validators if key not in heard]
-    voted = f"voted in the last {HEARD_BLOCKS} blocks"
-    yield _describe("validators", len(validators) - len(silent), len(validators), voted, silent if state.height else [])
+        active.update(vote.validator for votes in block.body.votes for vote in votes.votes)
+        active.update(seal.validator for seal in block.certificate)
+
+    count = len(state.validators)
+    silent = [state.get_name(key) for key in state.validators if key not in active]
+    missed = silent if state.height else []
+    what = f"voted in the last {VOTE_BLOCKS} blocks"
+    return _describe_activity("validators", count - len(silent), count, what, missed)
 
 
-def _describe(role: str, active: int, count: int, what: str, missed: Sequence[str]) -> CheckResult:
+def _describe_activity(role: str, active: int, count: int, what: str, missed: Sequence[str]) -> CheckResult:
     """Return how many members did ``what``, with the names of those that should have done it."""
     message = f"{active} of {count} {what}"
     if not missed:
@@ -701,7 +764,17 @@ def _describe(role: str, active: int, count: int, what: str, missed: Sequence[st
 
 @dataclass(frozen=True)
 class DoctorTarget:
-    """What ``examine`` checks. Checks of a field that is not set are skipped."""
+    """What ``examine`` checks. Checks of a field that is not set are skipped.
+
+    Attributes:
+        root: The directory of a run or of a local system.
+        genesis: The chain's genesis, against which topics and blocks are checked.
+        kafka: Kafka's address.
+        redis: Redis's address.
+        ledgers: The gRPC addresses of the ledgers.
+        validators: Those of the validators.
+        rounds: The height at which training ends. A chain that has reached it may stand still.
+    """
 
     root: Path | None = None
     genesis: Genesis | None = None
@@ -713,52 +786,67 @@ class DoctorTarget:
 
 
 def find_target(root: Path) -> DoctorTarget:
-    """Return what to examine for a chain's directory. **Raises** DataError when the directory holds no chain."""
+    """Return what to examine for a chain's directory.
+
+    Raises:
+        DataError: If the directory holds no chain.
+    """
     genesis = load_genesis(root)
     if not is_system_directory(root):
         return DoctorTarget(root, genesis)
     plan = load_plan(root)
-    return DoctorTarget(root, genesis, plan.kafka, plan.redis, plan.ledgers, plan.validators, plan.rounds)
+    return DoctorTarget(
+        root=root,
+        genesis=genesis,
+        kafka=plan.kafka,
+        redis=plan.redis,
+        ledgers=plan.ledgers,
+        validators=plan.validators,
+        rounds=plan.rounds,
+    )
 
 
-def find_rounds(subject: DoctorTarget) -> int | None:
+def find_rounds(target: DoctorTarget) -> int | None:
     """Return the rounds of the study that the ledgers serve, or None. Other checks report ledgers that fail."""
-    if subject.ledgers and subject.genesis is not None:
-        with closing(LedgerClient(subject.ledgers, find_tls(), _TIMEOUTS)) as ledger, suppress(FlobcError):
+    if target.ledgers and target.genesis is not None:
+        with closing(LedgerClient(target.ledgers, find_tls(), _TIMEOUTS)) as ledger, suppress(FlobcError):
             if (proof := ledger.get_study()) is not None:
-                return read_study(proof, subject.genesis, "the ledgers").proposed.proposal.rounds
+                return read_study(proof, target.genesis, "the ledgers").proposed.proposal.rounds
     return None
 
 
-def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
-    """Run all checks that apply to a subject and yield their findings."""
+def examine(target: DoctorTarget) -> Iterator[CheckResult]:
+    """Run all checks that apply to a target and yield their findings."""
     yield from check_versions()
-    if subject.root is not None:
-        yield check_store(measure_disk(subject.root), subject.root)
-        yield from check_keys(subject.root)
-        if is_system_directory(subject.root):
-            yield from check_processes(subject.root)
-            yield from check_coverage(find_system_coverage(subject.root), "run all trainers of the genesis")
-            yield from check_health_issues(subject.root)
-        elif is_run_directory(subject.root):
-            yield from check_run(subject.root)
-    if subject.kafka is not None:
-        client = None if subject.genesis is None else learn_reconfigurations(subject.ledgers, subject.genesis)
-        yield from check_kafka(
-            subject.kafka, subject.genesis, subject.root, subject.rounds or find_rounds(subject), client
-        )
-    elif subject.ledgers:
+
+    if target.root is not None:
+        yield check_store(measure_disk(target.root), target.root)
+        yield from check_keys(target.root)
+        if is_system_directory(target.root):
+            yield from check_processes(target.root)
+            yield from check_coverage(find_system_coverage(target.root), "run all trainers of the genesis")
+            yield from check_health_issues(target.root)
+        elif is_run_directory(target.root):
+            yield from check_run(target.root)
+
+    if target.kafka is not None:
+        client = None if target.genesis is None else learn_reconfigurations(target.ledgers, target.genesis)
+        rounds = target.rounds or find_rounds(target)
+        yield from check_kafka(target.kafka, target.genesis, target.root, rounds, client)
+    elif target.ledgers:
         yield CheckResult(
             "warning", "progress", "not checked, because blocks have no time; give --kafka and --genesis."
         )
-    if subject.redis is not None:
-        yield from check_redis(subject.redis, subject.genesis, subject.root)
-    if subject.ledgers or subject.validators:
-        yield from check_grpc_certificates(subject.ledgers, subject.validators)
-    if subject.validators:
-        yield from check_serving("validator", subject.validators)
-    if subject.ledgers:
-        yield from check_serving("ledger", subject.ledgers)
-        yield from check_heads(subject.ledgers, subject.genesis)
-        if subject.genesis is not None:
-            yield from check_participation(subject.ledgers, subject.genesis, subject.root)
+
+    if target.redis is not None:
+        yield from check_redis(target.redis, target.genesis, target.root)
+
+    if target.ledgers or target.validators:
+        yield from check_grpc_certificates(target.ledgers, target.validators)
+    if target.validators:
+        yield from check_serving("validator", target.validators)
+    if target.ledgers:
+        yield from check_serving("ledger", target.ledgers)
+        yield from check_heads(target.ledgers, target.genesis)
+        if target.genesis is not None:
+            yield from check_participation(target.ledgers, target.genesis, target.root)

@@ -14,10 +14,15 @@ T = TypeVar("T")
 
 
 def wait_until(attempt: Callable[[], T], what: str, timeout_s: float) -> T:
-    """Call ``attempt`` until it neither returns False nor raises TransientError, and return its result.
+    """Repeat an attempt until it succeeds, and return its result.
 
-    **Raises** TransientError after ``timeout_s``. Its message contains the message of the last error that ``attempt``
-    raised.
+    Args:
+        attempt: It has not succeeded if it returns False or raises TransientError.
+        what: The awaited thing, for the message.
+        timeout_s: The time after which no further attempt begins.
+
+    Raises:
+        TransientError: After ``timeout_s``. Its message contains that of the attempt's last error.
     """
     until_s = time.monotonic() + timeout_s
     reason = "see its logs."

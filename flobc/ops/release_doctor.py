@@ -81,6 +81,7 @@ def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[P
         if ready >= wanted:
             yield CheckResult("ok", f"{role} pods", counts)
             continue
+
         existing = [pod for pod in pods if pod.role == role]
         if len(existing) < wanted:
             refusal = next(filter(None, (_find_refusal(release, each) for each in own)), "no reason is recorded")
@@ -119,19 +120,15 @@ def check_servers(
     if ledgers is None or not running:
         yield CheckResult("warning", "servers and chain", "not checked, because no ledger runs in this release.")
         return
+
     pod = max(running, key=lambda pod: pod.is_ready)
-    given = ledgers.environment
-    command = [
-        *("env", f"FLOBC_GRPC_SERVER_NAME={release.get_host(ledgers)}", "flobc", "doctor", "--json"),
-        *("--kafka", given["FLOBC_KAFKA"], "--redis", given["FLOBC_REDIS"], "--genesis", given["FLOBC_GENESIS"]),
-        *("--ledger", f"localhost:{LEDGER_PORT}", *(("--rounds", str(rounds)) if rounds else ())),
-    ]
     try:
-        output = release.run(pod, command, _SERVERS_S)
+        output = release.run(pod, _build_doctor_command(release, ledgers, rounds), _SERVERS_S)
     except FlobcError as error:  # a user's lack of rights is not a fault of the release
         level: Level = "warning" if isinstance(error, UsageError) else "problem"
         yield CheckResult(level, "servers and chain", f"not checked: {error}")
         return
+
     try:
         findings = [
             CheckResult(each["level"], each["check"], each["message"], each["fix"])
@@ -142,6 +139,17 @@ def check_servers(
         yield CheckResult("problem", "servers and chain", f"not checked, because it failed in {pod.name}: {reason}")
         return
     yield from (finding for finding in findings if finding.check not in _LOCAL_CHECKS)
+
+
+def _build_doctor_command(release: Release, ledgers: Workload, rounds: int) -> list[str]:
+    """Return the command that checks the servers from inside a ledger's pod."""
+    variables = ledgers.environment
+    command = ["env", f"FLOBC_GRPC_SERVER_NAME={release.get_host(ledgers)}", "flobc", "doctor", "--json"]
+    command += ["--kafka", variables["FLOBC_KAFKA"], "--redis", variables["FLOBC_REDIS"]]
+    command += ["--genesis", variables["FLOBC_GENESIS"], "--ledger", f"localhost:{LEDGER_PORT}"]
+    if rounds:
+        command += ["--rounds", str(rounds)]
+    return command
 
 
 def name_release(
@@ -167,10 +175,11 @@ def _check_node(release: Release, pod: Pod) -> list[CheckResult]:
         lines = release.run(pod, command, _FILE_S).stdout.splitlines()
     except FlobcError as error:
         return [CheckResult("warning", "reports of nodes", f"not read: {error}")]
-    return [_describe_line(pod, file, line) for file, _, line in (line.partition(":") for line in lines)]
+    return [_describe_line(pod, line) for line in lines]
 
 
-def _describe_line(pod: Pod, file: str, line: str) -> CheckResult:
+def _describe_line(pod: Pod, prefixed_line: str) -> CheckResult:
+    file, _, line = prefixed_line.partition(":")
     if file == connection_monitor.FILE_NAME:
         return CheckResult("warning", pod.name, line)
     return describe_health_issue(line) if file == FILE_NAME else describe_backdoor(pod.name, line)

@@ -6,6 +6,7 @@ Rounds would then differ in their work, and the test would measure the age of th
 
 from __future__ import annotations
 
+import itertools
 import json
 import shlex
 from collections.abc import Iterator, Sequence
@@ -58,7 +59,13 @@ class BackstopSwitch(Protocol):
 
 @contextmanager
 def suspending_backstop(switch: BackstopSwitch, params: ChainParams, timetable: Timetable, say: Say) -> Iterator[None]:
-    """Context manager: keep the backstop of a chain with these params off.
+    """Context manager: keep a chain's backstop off.
+
+    Args:
+        switch: Changes the running chain.
+        params: The chain's params before the test, whose backstop is restored.
+        timetable: Is told when the change begins.
+        say: Gets the messages for the user.
 
     Raises:
         UsageError: If Helm or the validators refuse a change.
@@ -70,6 +77,7 @@ def suspending_backstop(switch: BackstopSwitch, params: ChainParams, timetable: 
         "so that all rounds do the same work. Steps that raise the loss then stay in the model. The test restores the "
         f"rule, also after Ctrl-C. If it is killed, run: {switch.describe_recovery(before_ppm)}"
     )
+
     try:
         timetable.begin(Activity.SUSPEND_BACKSTOP, "Turning the backstop off")
         switch.turn_off()
@@ -112,7 +120,8 @@ class LocalBackstop:
         return [key for key in keys if key.public_key in state.validators]
 
     def _set(self, max_regression_ppm: int) -> None:
-        log = KafkaTopic(KafkaSettings(self._system.kafka, "reconfigure"), get_topic_names(self._genesis)[0])
+        log_name, _ = get_topic_names(self._genesis)
+        log = KafkaTopic(KafkaSettings(self._system.kafka, "reconfigure"), log_name)
         with log, closing(LedgerClient(self._system.ledgers)) as ledger:
             state = read_certified_state(self._genesis, ledger)
             while state.params.scoring.max_regression_ppm != max_regression_ppm:
@@ -162,11 +171,13 @@ class ReleaseBackstop:
 
 def _omit_max_regression(options: Sequence[str]) -> list[str]:
     """Return the options without this flag and its value, because the chart refuses a repeated flag."""
-    return [
-        option
-        for previous, option in zip(["", *options], options, strict=False)
-        if previous != _FLAG and str(option).partition("=")[0] != _FLAG
-    ]
+    kept = []
+    for previous, option in itertools.pairwise(["", *options]):
+        is_flag = str(option).partition("=")[0] == _FLAG
+        is_its_value = previous == _FLAG
+        if not (is_flag or is_its_value):
+            kept.append(option)
+    return kept
 
 
 def show_percent(share_ppm: int) -> str:

@@ -84,8 +84,9 @@ class BlockVerifier:
         with self._lock:
             if self._failure is not None:
                 raise self._failure
-            while (first := self.decisions.height + 1) <= height and not self._stopped.is_set():
-                for block in self._fetchers.map(self._fetch, range(first, min(first + BATCH_BLOCKS, height + 1))):
+            while self.decisions.height < height and not self._stopped.is_set():
+                batch = range(self.decisions.height + 1, height + 1)[:BATCH_BLOCKS]
+                for block in self._fetchers.map(self._fetch, batch):
                     self._verify(block)
 
     def get_configuration(self, height: int) -> Configuration:

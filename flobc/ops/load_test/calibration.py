@@ -42,24 +42,38 @@ class Costs:
 
 
 def fit_costs(measurements: Sequence[Measurement], max_machine_share: float) -> Costs:
-    """Fit the costs by non-negative least squares. **Raises** DataError if no measurement shows the nodes' speed."""
+    """Fit the costs by non-negative least squares.
+
+    Raises:
+        DataError: If no measurement shows the nodes' speed.
+    """
     obstacles = [_find_obstacle(each, max_machine_share) for each in measurements]
     usable = [each for each, obstacle in zip(measurements, obstacles, strict=True) if obstacle is None]
     if not usable:
         reasons = " or ".join(dict.fromkeys(filter(None, obstacles))) or "nothing is measured yet"
         raise DataError(f"There is no calibrated scenario, because {reasons}.")
+
     from scipy.optimize import nnls  # noqa: PLC0415 - it takes a second to import
 
     rounds_s = np.array([statistics.fmean(each.round_s) for each in usable])
     training_s = rounds_s * [each.busy_share["trainer"] for each in usable]
+
+    # A cost can only be told apart from the fixed one if its number varies between the steps.
     columns = {"fixed": [compute_passes([each]) or 1 for each in usable]}
     if len({each.trainers for each in usable}) > 1:
         columns["update"] = [each.decided / len(each.round_s) for each in usable]
     if len({each.validators for each in usable}) > 1:
         columns["validator"] = [each.validators for each in usable]
+
     solution, _ = nnls(np.transpose(list(columns.values())), rounds_s - training_s)
     costs = dict(zip(columns, solution.tolist(), strict=True))
-    return Costs(float(training_s.mean()), costs["fixed"], costs.get("update", 0), costs.get("validator", 0), usable)
+    return Costs(
+        training_s=float(training_s.mean()),
+        fixed_s=costs["fixed"],
+        per_update_s=costs.get("update", 0),
+        per_validator_s=costs.get("validator", 0),
+        measurements=usable,
+    )
 
 
 def _find_obstacle(measurement: Measurement, max_machine_share: float) -> str | None:
@@ -72,6 +86,8 @@ def describe_costs(costs: Costs) -> list[str]:
     """Return sentences that say which steps the costs come from, and what these steps cannot show."""
     steps = ", ".join(dict.fromkeys(each.step.name for each in costs.measurements))
     sentences = [f"The times were measured at {steps}."]
+
+    # A role's cost is known only if its number is linearly independent of the other role's and of a constant.
     counts = np.array([(each.trainers, each.validators, 1) for each in costs.measurements])
     for column, role in enumerate(("trainer", "validator")):
         if np.linalg.matrix_rank(np.delete(counts, column, axis=1)) == np.linalg.matrix_rank(counts):
@@ -83,7 +99,13 @@ def build_scenario(costs: Costs) -> str:
     """Return the text of a scenario file with these costs, and the numbers of nodes of the largest step."""
     largest = max(costs.measurements, key=lambda each: (each.trainers, each.validators))
     fixed_ms = 1000 * costs.fixed_s
-    is_joint = largest.passes > 0
+    if largest.passes:  # joint scoring
+        scoring_ms = round(fixed_ms / ASSESSMENT_EVALUATIONS)
+        aggregating_ms = 0
+    else:
+        scoring_ms = 0
+        aggregating_ms = round(fixed_ms)
+
     lines = [
         f"# The speed of a real system. Simulate it with: flobc run --scenario {SCENARIO} --task TASK --trainers N",
         *(f"# {sentence}" for sentence in describe_costs(costs)),
@@ -95,9 +117,9 @@ def build_scenario(costs: Costs) -> str:
         "speeds:",
         f"  training: {max(1, round(1000 * costs.training_s))}ms  # of the slowest process",
         "  variation: 0%",
-        f"  scoring: {round(fixed_ms / ASSESSMENT_EVALUATIONS) if is_joint else 0}ms",
+        f"  scoring: {scoring_ms}ms",
         "  evaluating: 0ms",
-        f"  aggregating: {0 if is_joint else round(fixed_ms)}ms",
+        f"  aggregating: {aggregating_ms}ms",
         f"  per_update: {1000 * costs.per_update_s:.2f}ms",
         f"  per_validator: {1000 * costs.per_validator_s:.2f}ms",
         "network:  # it takes no further time, because the times above contain the real network",

@@ -88,11 +88,13 @@ def _find_limit(measurement: Measurement, max_machine_share: float) -> Limit:
         return "deadline"
     if statistics.median(measurement.round_s) < (1 + EQUAL_SHARE) * (measurement.min_interval_s or 0):
         return "interval"
+
     trainer = measurement.busy_share.get("trainer")
     validator = measurement.busy_share.get("validator")
     if trainer is None or validator is None:
         return "unknown"
-    if 1 - trainer - validator > max(trainer, validator):
+    both_waiting = 1 - trainer - validator
+    if both_waiting > max(trainer, validator):
         return "messages"
     if trainer > CLEAR_FACTOR * validator:
         return "trainers"
@@ -103,21 +105,24 @@ def describe_conclusion(measurements: Sequence[Measurement], max_machine_share: 
     """Say what limits the step with the most trainers, and how many validators they need. Empty without data."""
     if not measurements:
         return ""
+
     trainers = max(each.trainers for each in measurements)
     steps: dict[int, list[Measurement]] = {}
     for each in measurements:
         if each.trainers == trainers:
             steps.setdefault(each.validators, []).append(each)
     limit = find_limit(steps[max(steps)], max_machine_share)
-    undisturbed = {
-        validators: repeats
-        for validators, repeats in steps.items()
-        if not any(_find_limit(each, max_machine_share) in ("machine", "deadline", "interval") for each in repeats)
-    }
+
+    undisturbed = {}
+    for validators, repeats in steps.items():
+        limits = {_find_limit(each, max_machine_share) for each in repeats}
+        if limits.isdisjoint(("machine", "deadline", "interval")):
+            undisturbed[validators] = repeats
     return f"At {trainers}:{max(steps)}, {_ADVICE[limit]}. {_describe_validators(trainers, undisturbed)}"
 
 
 def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> str:
+    """Say how many validators these trainers need. ``steps`` has the repeats for each number of validators."""
     subject = f"For {show_count(trainers, 'trainer')}"
     rule = "Every validator scores every update, so more do not share the work; run 4 to tolerate a faulty one."
     unknown = f"{rule} {subject}, their effect on the speed is not measured"
@@ -125,11 +130,13 @@ def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> 
         return f"{unknown}: that takes two steps which no machine, deadline or interval limits."
     if not is_equal_work([compute_work(repeats) for repeats in steps.values()]):
         return f"{unknown}, because no two steps are comparable."
+
     few = min(steps)
     many = max(steps)
     change = _estimate_change(steps[few], steps[many])
     if change is None or change.low is None or change.high is None:
         return f"{rule} {subject}, comparing {few} and {many} validators needs more repeats."
+
     measured = (
         f"{many} instead of {few} change the throughput by {change.mean:+.0%} ({change.low:+.0%} to {change.high:+.0%})"
     )

@@ -37,7 +37,8 @@ logger = logging.getLogger(__name__)
 WHOLE_ROUNDS = 3
 """An update was published in time if at least this many rounds were left before it became too old."""
 READ_S = 0.5
-STOP_S = 10.0
+RETRY_S = 1.0
+STOP_S = 5.0
 
 
 class DeliveryStatus(enum.Enum):
@@ -70,22 +71,39 @@ class Published:
     follows_leave: bool = False
 
 
+@dataclass(frozen=True)
+class _BlockFacts:
+    """What a load test needs of one block: the trainers with a decided or an accepted update, and its work."""
+
+    decided: frozenset[bytes]
+    accepted: tuple[bytes, ...]
+    closing: Closing
+    passes: int
+    is_shortened: bool
+
+
 class DecisionLog:
-    """Records the decisions of the blocks after ``height``. ``params`` are those in force at that height."""
+    """Records the decisions of consecutive blocks. Ranges of heights include both ends.
+
+    Args:
+        genesis: The chain's genesis.
+        height: The height before the first block that is added.
+        params: The rules of synchronisation in force at that height; by default those of the genesis.
+    """
 
     def __init__(self, genesis: Genesis, height: int = 0, params: SyncParams | None = None) -> None:
         self.params = params or genesis.params.sync
         self.height = height
-        self._shortened: set[int] = set()
-        self._closings: dict[int, Closing] = {}
-        self._passes: dict[int, int] = {}
-        self._decided: dict[bytes, int] = {}
-        self._last_used: dict[bytes, int] = {}
-        self._trainers: dict[int, frozenset[bytes]] = {}
-        self._accepted: dict[int, list[bytes]] = {}
+        self._blocks: dict[int, _BlockFacts] = {}
+        self._decided: dict[bytes, int] = {}  # the deciding block's height, by update
+        self._last_used: dict[bytes, int] = {}  # the newest base of an accepted update, by trainer
 
     def add(self, block: Block) -> None:
-        """Add the next block, with its body. **Raises** VerificationError if it decides an update again."""
+        """Add the next block, with its body.
+
+        Raises:
+            VerificationError: If it decides an update again.
+        """
         for decision in block.body.decisions:
             before = self._decided.setdefault(decision.update, block.height)
             if before != block.height:
@@ -97,45 +115,50 @@ class DecisionLog:
         updates = [decision.update for decision in block.body.decisions]
         if len(set(updates)) != len(updates):
             raise VerificationError(block.height, "ROUND-12", "it decides an update twice")
-        self._passes[block.height] = len(block.body.passes)
-        if block.header.backstop is not Backstop.NONE:
-            self._shortened.add(block.height)
-        self._closings[block.height] = block.header.closing
-        self._trainers[block.height] = frozenset(decision.trainer for decision in block.body.decisions)
-        self._accepted[block.height] = [decision.trainer for decision in block.accepted]
+
+        self._blocks[block.height] = _BlockFacts(
+            decided=frozenset(decision.trainer for decision in block.body.decisions),
+            accepted=tuple(decision.trainer for decision in block.accepted),
+            closing=block.header.closing,
+            passes=len(block.body.passes),
+            is_shortened=block.header.backstop is not Backstop.NONE,
+        )
         for decision in block.accepted:
             self._last_used[decision.trainer] = max(decision.base_height, self._last_used.get(decision.trainer, -1))
+
         self.height = block.height
         if block.header.next_configuration is not None:
             self.params = block.header.next_configuration.params.sync
 
     def list_trainers(self, first: int, last: int) -> frozenset[bytes]:
         """Return the trainers whose updates the blocks from ``first`` to ``last`` decide."""
-        return frozenset().union(*(self._trainers.get(height, frozenset()) for height in range(first, last + 1)))
+        return frozenset(trainer for block in self._list_blocks(first, last) for trainer in block.decided)
 
     def count_joining_blocks(self, first: int, ready: int, trainers: int) -> int | None:
         """Return how many blocks after ``ready`` this many trainers had taken part, counted from block ``first`` on.
 
         Return None if they have not yet.
         """
-        heights = range(ready + 1, self.height + 1)
-        return next((last - ready for last in heights if len(self.list_trainers(first, last)) >= trainers), None)
+        for last in range(ready + 1, self.height + 1):
+            if len(self.list_trainers(first, last)) >= trainers:
+                return last - ready
+        return None
 
     def count_accepted(self, first: int, last: int) -> int:
         """Return the number of updates that the blocks from ``first`` to ``last`` accept."""
-        return sum(len(self._accepted.get(height, ())) for height in range(first, last + 1))
+        return sum(len(block.accepted) for block in self._list_blocks(first, last))
 
     def count_passes(self, first: int, last: int) -> int:
         """Return the number of passes of joint scoring in the blocks from ``first`` to ``last``."""
-        return sum(self._passes.get(height, 0) for height in range(first, last + 1))
+        return sum(block.passes for block in self._list_blocks(first, last))
 
     def count_shortened(self, first: int, last: int) -> int:
         """Return in how many of the blocks from ``first`` to ``last`` the backstop shortened or cancelled the step."""
-        return len(self._shortened.intersection(range(first, last + 1)))
+        return sum(block.is_shortened for block in self._list_blocks(first, last))
 
     def count_deadlines(self, first: int, last: int) -> int:
         """Return how many of the blocks from ``first`` to ``last`` were closed by their deadline."""
-        return sum(self._closings.get(height) is Closing.DEADLINE for height in range(first, last + 1))
+        return sum(block.closing is Closing.DEADLINE for block in self._list_blocks(first, last))
 
     def judge(self, update: bytes, published: Published) -> DeliveryStatus:
         """Return what became of a completely published update."""
@@ -148,12 +171,21 @@ class DecisionLog:
             return DeliveryStatus.OPEN
         return DeliveryStatus.LOST if self._was_in_time(published) else DeliveryStatus.LATE
 
+    def _list_blocks(self, first: int, last: int) -> list[_BlockFacts]:
+        return [self._blocks[height] for height in range(first, last + 1) if height in self._blocks]
+
     def _was_in_time(self, published: Published) -> bool:
+        """Return whether a correct chain had to decide this update."""
         header = published.header
         if self.params.scheme == "bsp":
+            base = self._blocks.get(header.base_height)
+            child = self._blocks.get(header.base_height + 1)
+            if base is None or child is None:
+                return False
             # A complete round waits for each trainer of the block before it, unless that trainer has left (SYNC-21).
-            was_awaited = header.trainer in self._accepted.get(header.base_height, ()) and not published.follows_leave
-            return was_awaited and self._closings.get(header.base_height + 1) is Closing.COMPLETE
+            was_awaited = header.trainer in base.accepted and not published.follows_leave
+            return was_awaited and child.closing is Closing.COMPLETE
+
         last = header.base_height + self.params.max_staleness
         seen = self.height if published.at_height is None else published.at_height
         return last - seen >= WHOLE_ROUNDS
@@ -162,7 +194,10 @@ class DecisionLog:
 class DeliveryCheck:
     """Reads a chain's published updates in a thread; use it as a context manager.
 
-    Without ``from_start`` it ignores updates that were published before it started to read.
+    Args:
+        topic: The chain's topic of updates. It is closed at the end.
+        get_height: Returns the chain's height now, which says how early an update was published.
+        from_start: Whether updates that were published before now count too.
     """
 
     def __init__(self, topic: Topic, get_height: Callable[[], int], *, from_start: bool) -> None:
@@ -192,7 +227,9 @@ class DeliveryCheck:
     def catch_up(self, timeout_s: float) -> None:
         """Wait until the topic has been read to its current end.
 
-        **Raises** TransientError on a timeout, DataError when records are missing.
+        Raises:
+            TransientError: If that takes longer than ``timeout_s``.
+            DataError: If records are missing.
         """
         self._caught_up.clear()
         self._is_asked.set()
@@ -238,6 +275,7 @@ class DeliveryCheck:
         record = read_record(value)
         if isinstance(record, Presence) and record.status.has_left and verify_message(record):
             self._leaves |= {(record.trainer, record.height), (record.trainer, record.height + 1)}
+
         if isinstance(record, UpdateHeader) and verify_header(record):
             update = compute_update_id(record)
             self._updates.setdefault(update, Published(record, self._chunks[update]))
@@ -246,23 +284,22 @@ class DeliveryCheck:
             self._chunks[update].add(record.index)
         else:
             return
+
         published = self._updates.get(update)
-        if (
-            published is not None
-            and published.at_height is None
-            and len(published.chunks) >= published.header.num_chunks
-        ):
+        if published is None or published.at_height is not None:
+            return
+        if len(published.chunks) >= published.header.num_chunks:
             published.at_height = height
             published.follows_leave = (published.header.trainer, published.header.base_height) in self._leaves
 
     def _read(self) -> None:
-        stop_height: dict[int, int] | None = None
+        awaited_ends: dict[int, int] | None = None
         while not self._stopped:
             try:
                 entries = self._topic.read(READ_S)
                 if self._is_asked.is_set():
                     self._is_asked.clear()
-                    stop_height = self._topic.ends()
+                    awaited_ends = self._topic.ends()
             except TransientError as error:
                 time.sleep(min(error.delay_s, READ_S))
                 continue
@@ -270,17 +307,15 @@ class DeliveryCheck:
                 self._failure = error
                 self._caught_up.set()
                 return
+
             self.note(entry.value for entry in entries)
             self._positions |= {entry.partition: entry.offset + 1 for entry in entries}
-            if stop_height is not None and all(
-                self._positions.get(partition, 0) >= end for partition, end in stop_height.items()
-            ):
-                stop_height = None
+            if awaited_ends is not None and self._has_reached(awaited_ends):
+                awaited_ends = None
                 self._caught_up.set()
 
-
-RETRY_S = 1.0
-STOP_S = 5.0
+    def _has_reached(self, ends: dict[int, int]) -> bool:
+        return all(self._positions.get(partition, 0) >= end for partition, end in ends.items())
 
 
 @dataclass(frozen=True)
@@ -302,7 +337,6 @@ class BlockArrivals:
 
     def __init__(self, reader: ChainReader) -> None:
         self._reader = reader
-
         self._condition = threading.Condition()
         self._blocks: list[AnnouncedBlock] = []
         self._failure: FlobcError | None = None
@@ -332,34 +366,44 @@ class BlockArrivals:
 
     def wait(
         self,
-        is_so: Callable[[Sequence[AnnouncedBlock]], bool],
+        is_done: Callable[[Sequence[AnnouncedBlock]], bool],
         what: str,
         silence_s: float,
         timeout_s: float = math.inf,
     ) -> None:
-        """Wait until ``is_so`` returns True.
+        """Wait until a condition holds.
 
-        ``is_so`` is called after each new block, and gets all blocks that arrived since ``wait`` was called.
+        Args:
+            is_done: The condition. It is called after each new block, with all blocks that arrived during this call.
+            what: The awaited thing, for messages.
+            silence_s: The longest time without a new block.
+            timeout_s: The longest time in total.
 
-        **Raises** TransientError after ``silence_s`` without a block, or after ``timeout_s`` in total. **Raises**
-        VerificationError when the chain is inconsistent.
+        Raises:
+            TransientError: If one of these times has passed.
+            VerificationError: If a block is repeated, missing or unlinked.
         """
         first = self.height + 1
-        heard_s = began_s = time.monotonic()
-        while not is_so(blocks := self.list_blocks(first)):
+        began_s = time.monotonic()
+        last_block_s = began_s
+        while not is_done(blocks := self.list_blocks(first)):
             if time.monotonic() > began_s + timeout_s:
                 raise TransientError(
                     f"Timed out after {timeout_s:.0f} s waiting for {what}, although blocks arrived; see the "
                     "services' logs.",
                     RETRY_S,
                 )
-            heard_s = blocks[-1].at_s if blocks else heard_s
+
+            if blocks:
+                last_block_s = blocks[-1].at_s
             with self._condition:
                 if self._failure is not None:
                     raise self._failure
-                if first - self._first + len(blocks) == len(self._blocks):
-                    self._condition.wait(max(0.0, heard_s + silence_s - time.monotonic()))
-            if time.monotonic() > heard_s + silence_s and len(self.list_blocks(first)) == len(blocks):
+                # A block may have arrived while ``is_done`` ran, and its notification is then gone.
+                if len(self.list_blocks(first)) == len(blocks):
+                    self._condition.wait(max(0.0, last_block_s + silence_s - time.monotonic()))
+
+            if time.monotonic() > last_block_s + silence_s and len(self.list_blocks(first)) == len(blocks):
                 raise TransientError(
                     f"No block arrived for {silence_s:.0f} s after block {self.height} while waiting for {what}; see "
                     "the services' logs.",
@@ -367,16 +411,22 @@ class BlockArrivals:
                 )
 
     def wait_for_silence(self, quiet_s: float, timeout_s: float) -> None:
-        """Wait until no block has arrived for ``quiet_s``. **Raises** TransientError after ``timeout_s``."""
+        """Wait until no block has arrived for ``quiet_s``.
+
+        Raises:
+            TransientError: If blocks still arrive after ``timeout_s``.
+            VerificationError: If a block is repeated, missing or unlinked.
+        """
         until_s = time.monotonic() + timeout_s
         with self._condition:
-            heard_s = time.monotonic()
-            while time.monotonic() < heard_s + quiet_s:
+            last_block_s = time.monotonic()
+            while time.monotonic() < last_block_s + quiet_s:
                 count = len(self._blocks)
-                self._condition.wait(heard_s + quiet_s - time.monotonic())
+                self._condition.wait(last_block_s + quiet_s - time.monotonic())
                 if self._failure is not None:
                     raise self._failure
-                heard_s = time.monotonic() if len(self._blocks) > count else heard_s
+                if len(self._blocks) > count:
+                    last_block_s = time.monotonic()
                 if time.monotonic() > until_s:
                     raise TransientError(
                         f"Blocks still arrived {timeout_s:.0f} s after all trainers stopped; increase drain.timeout_s.",

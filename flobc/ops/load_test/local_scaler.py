@@ -41,11 +41,15 @@ READY_S = 300.0
 
 
 class LocalScaler:
-    """A ``Scaler`` for the system that ``flobc up`` started in ``root``.
+    """A ``Scaler`` for a system that ``flobc up`` started.
 
     Trainers of the genesis can stop and restart at any time. Additional trainers get a new key, reuse a member's shard
-    and ask to join. Another number of validators is a change of the chain, for which ``set_replicas`` waits at most
-    ``timeout_s``.
+    and ask to join. Another number of validators is a change of the chain.
+
+    Args:
+        root: The system's directory.
+        say: Is told which process starts or stops.
+        timeout_s: The longest wait for the block that changes the validators.
     """
 
     def __init__(self, root: Path, say: Say = lambda _: None, timeout_s: float = READY_S) -> None:
@@ -64,7 +68,11 @@ class LocalScaler:
         return sum(get_process(self._root, role, index).pid is not None for index in range(len(plan.validators)))
 
     def validate_replicas(self, role: ScaledRole, replicas: int) -> None:
-        """Check that this number of nodes is possible. **Raises** UsageError."""
+        """Check that this number of nodes is possible.
+
+        Raises:
+            UsageError: If it is not. The message says what would allow it.
+        """
         if role == "trainer":
             self._validate_trainers(load_plan(self._root), replicas)
         elif not 1 <= replicas <= MAX_VALIDATORS:
@@ -73,7 +81,13 @@ class LocalScaler:
             require_more_blocks(self._root, get_chain_id(self._genesis))
 
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
-        """Start or stop processes. **Raises** UsageError, and for validators like ``set_validators``."""
+        """Start or stop processes.
+
+        Raises:
+            UsageError: If the number is not possible, or the validators' keys here are no quorum.
+            FlobcError: If a new validator does not start.
+            TransientError: If no block changes the validators in time.
+        """
         self.validate_replicas(role, replicas)
         if role == "trainer":
             self._set_trainers(replicas)
@@ -81,15 +95,20 @@ class LocalScaler:
             set_validators(self._root, replicas, self._timeout_s, self._say)
 
     def is_ready(self, role: ScaledRole) -> bool:
-        """Return whether all nodes of a role work. **Raises** FlobcError when a trainer has ended."""
+        """Return whether all nodes of a role work.
+
+        Raises:
+            FlobcError: If a trainer has ended.
+        """
         plan = load_plan(self._root)
         if role == "validator":
             running = [
-                plan.validators[index]
-                for index in range(len(plan.validators))
+                address
+                for index, address in enumerate(plan.validators)
                 if get_process(self._root, role, index).pid is not None
             ]
             return all(map(is_serving, running))
+
         for index in _list_trainers(plan):
             process = get_process(self._root, role, index)
             if process.pid is None:
@@ -103,23 +122,32 @@ class LocalScaler:
         members = len(self._genesis.trainers)
         if replicas < 0:
             raise UsageError(f"The number of trainers cannot be {replicas}; give 0 or more.")
-        together = plan.trainers_per_process
-        if replicas % together and replicas != members:
+
+        per_process = plan.trainers_per_process
+        if replicas % per_process and replicas != members:
             raise UsageError(
-                f"Each trainer process in {self._root} runs {together} trainers, so {replicas} are not possible; "
-                f"give a multiple of {together}, or all {members}, or start a system without --trainers-per-process."
+                f"Each trainer process in {self._root} runs {per_process} trainers, so {replicas} are not possible; "
+                f"give a multiple of {per_process}, or all {members}, or start a system without --trainers-per-process."
             )
         if replicas <= members:
             return
-        if members % together:
+
+        if members % per_process:
             raise UsageError(
-                f"Each trainer process in {self._root} runs {together} trainers, and the last one is not full, so no "
-                f"trainer can be added to the {members} of its genesis; start a system with a multiple of {together}."
+                f"Each trainer process in {self._root} runs {per_process} trainers, and the last one is not full, so "
+                f"no trainer can be added to the {members} of its genesis; start a system with a multiple of "
+                f"{per_process}."
             )
+        self._validate_admission(replicas)
+
+    def _validate_admission(self, replicas: int) -> None:
+        """Check that the chain would admit the trainers beyond those of its genesis."""
+        members = len(self._genesis.trainers)
         admission = load_genesis(self._root).params.admission
         if get_server(self._root, "kafka").pid is not None:  # a plan may have changed it
             with closing(open_chain(self._root)) as reader:
                 admission = reader.find_configuration().params.admission
+
         if admission.mode == "allowlist":
             raise UsageError(
                 f"The chain in {self._root} admits only the {show_count(members, 'trainer')} of its genesis, not "
@@ -131,6 +159,7 @@ class LocalScaler:
                 f"The chain in {self._root} admits at most {show_count(admission.max_trainers, 'trainer')}, not "
                 f"{replicas}; raise --max-trainers with flobc ops reconfigure."
             )
+
         invitation = self._root / INVITATION
         if admission.mode == "invite" and not invitation.is_file():
             raise UsageError(
@@ -143,10 +172,12 @@ class LocalScaler:
         plan = load_plan(self._root)
         scaled = dataclasses.replace(plan, trainers=replicas)
         wanted = set(_list_trainers(scaled))
+
         # Save the larger plan first: after an interruption `flobc down` still finds every running process.
         save_plan(self._root, plan if replicas < plan.trainers else scaled)
         self._stop("trainer", [index for index in _list_trainers(plan) if index not in wanted])
         save_plan(self._root, scaled)
+
         for index in range(len(self._genesis.trainers), replicas):
             ensure_unused_key(self._root / "nodes" / f"trainer-{index}" / "key")
         for index in sorted(wanted):
@@ -210,6 +241,7 @@ class ProcessMeter:
             if pid is not None:
                 by_role[name.partition("-")[0]] += sum(used_s.get(each, 0.0) for each in _list_family(pid, children))
         by_role[LOAD] = used_s.get(os.getpid(), 0.0)
+
         # Read together with the clock: on a busy machine, listing the processes takes long enough to distort a share.
         times = psutil.cpu_times()._asdict().items()
         machine_s = sum(seconds for name, seconds in times if name not in _NOT_BUSY)
@@ -228,23 +260,29 @@ def _read_processes() -> tuple[dict[int, float], dict[int, list[int]]]:
 
 
 def _list_family(pid: int, children: dict[int, list[int]]) -> list[int]:
+    """Return a process and all its descendants."""
     return [pid, *(item for child in children[pid] for item in _list_family(child, children))]
 
 
 def scale(scaler: Scaler, wanted: Mapping[ScaledRole, int], timeout_s: float = READY_S) -> None:
     """Set the number of nodes for each given role, and return when all nodes are ready.
 
-    **Raises** UsageError when a number is not possible; then nothing has changed. **Raises** TransientError when nodes
-    are not ready in time. They may still become ready later.
+    Args:
+        scaler: Scales a local system or a release.
+        wanted: The number of nodes by role. Other roles stay as they are.
+        timeout_s: The longest wait until all are ready.
+
+    Raises:
+        UsageError: If a number is not possible. Then nothing has changed.
+        TransientError: If nodes are not ready in time. They may still become ready later.
     """
     for role, replicas in wanted.items():
         scaler.validate_replicas(role, replicas)
+
     # Trainers first, because a block changes the validators, and without trainers a block comes only at the deadline.
     roles = [role for role in SCALED_ROLES if role in wanted]
     for role in roles:
         scaler.set_replicas(role, wanted[role])
-    wait_until(
-        lambda: all(scaler.is_ready(role) for role in roles),
-        f"{' and '.join(show_count(wanted[role], role) for role in roles)} to come up",
-        timeout_s,
-    )
+
+    nodes = " and ".join(show_count(wanted[role], role) for role in roles)
+    wait_until(lambda: all(scaler.is_ready(role) for role in roles), f"{nodes} to come up", timeout_s)

@@ -1,4 +1,4 @@
-"""Measures the steps of a load test, one after the other, on one site.
+"""Measures the steps of a load test, one after the other, on one system.
 
 Each step scales the system, waits until all trainers contribute, warms up, and measures for the planned time. Then it
 verifies that the new blocks are intact and no update was lost. Trainers stop only before the last step is verified.
@@ -54,6 +54,12 @@ MEASUREMENTS = "measurements.jsonl"
 PLAN = "plan.json"
 SOURCE = "plan.yaml"
 """A copy of the plan file, to repeat the load test."""
+CAUGHT_UP_BLOCKS = 3
+"""Before a step is measured, this many new blocks together must contain updates of exactly the step's trainers."""
+MIN_ROUNDS = 2
+DELIVERY_CHECK_S = 60.0
+EARLIER_BLOCKS = 16
+"""Blocks from before the test that are read too. They say which of its first updates were awaited or overtaken."""
 _MAX_BYTES = 1 << 28
 
 
@@ -61,21 +67,28 @@ _MAX_BYTES = 1 << 28
 class Measurement:
     """The result of measuring a step once.
 
-    - ``decided``, ``accepted``: numbers of updates in the measured blocks.
-    - ``round_s``: seconds from each of these blocks to the next.
-    - ``cores``: number of processors that each role used on average.
-    - ``machine_share``: share of processors in use on the busiest machine, or None if unknown.
-    - ``others_share``: share of all machines' processors that processes outside the load test used, or None.
-    - ``checks``: descriptions of the invariants that were verified.
-    - ``settings``: the task and the main rules of the last measured block, read from the chain.
-    - ``deadlines``: number of measured rounds that waited until their deadline.
-    - ``busy_share``: share of the time in which the busiest node of a role computed, for roles where it is known.
-    - ``passes``: number of passes of joint scoring in the measured blocks.
-    - ``shortened``: number of measured rounds in which the backstop shortened or cancelled the step.
-    - ``blocks``: which blocks of which chain were measured, and with how many members, read from the chain.
-    - ``min_interval_s``: the shortest round that the trainers allow, or None if unknown.
-    - ``joining_blocks``: how many blocks after they were ready all trainers had taken part; None if none was added.
-    - ``sync``, ``round_timeout_ms``: the chain's synchronisation scheme and its timeout.
+    Attributes:
+        trainers: The step's number of trainers.
+        validators: Its number of validators.
+        repeat: Which repeat of the step this is, from 1.
+        seconds: The time from the block before the measured ones to the last of them.
+        decided: The number of updates in the measured blocks.
+        accepted: The number of those that were accepted.
+        round_s: The seconds from each of these blocks to the next.
+        cores: The number of processors that each role used on average.
+        machine_share: The share of processors in use on the busiest machine, or None if unknown.
+        checks: Descriptions of the invariants that were verified.
+        others_share: The share of all machines' processors that processes outside the load test used, or None.
+        settings: The task and the main rules of the last measured block, read from the chain.
+        deadlines: The number of measured rounds that waited until their deadline.
+        busy_share: The share of the time in which the busiest node of a role computed, for roles where it is known.
+        passes: The number of passes of joint scoring in the measured blocks.
+        shortened: The number of measured rounds in which the backstop shortened or cancelled the step.
+        blocks: Which blocks of which chain were measured, and with how many members, read from the chain.
+        min_interval_s: The shortest round that the trainers allow, or None if unknown.
+        joining_blocks: How many blocks after they were ready all trainers had taken part; None if none was added.
+        sync: The chain's synchronisation scheme.
+        round_timeout_ms: Its timeout.
     """
 
     trainers: int
@@ -116,13 +129,22 @@ class MeasurementFile:
 
     An incomplete last line is ignored, and its step is measured again.
 
-    **Raises** UsageError when the directory holds measurements of another plan.
+    Args:
+        directory: A new or empty directory, or one with earlier measurements of the same plan and target.
+        plan: The load plan.
+        target: The name of the measured system.
+
+    Raises:
+        UsageError: If the directory holds anything else.
     """
 
     def __init__(self, directory: Path, plan: LoadPlan, target: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._path = directory / MEASUREMENTS
-        described = json.loads(json.dumps({"target": target, "plan": plan.describe()}))
+        described = json.loads(
+            json.dumps({"target": target, "plan": plan.describe()})
+        )  # tuples become lists, as stored
+
         stored = read_regular(directory / PLAN, _MAX_BYTES)
         if stored is None:
             if any(path.name != SOURCE for path in directory.iterdir()):
@@ -132,6 +154,7 @@ class MeasurementFile:
             write_atomically(directory / SOURCE, [plan.source.encode()])
             write_atomically(directory / PLAN, [json.dumps(described, indent=2).encode()])
             return
+
         changed = _find_change(stored, described)
         if changed is not None:
             raise UsageError(
@@ -145,9 +168,10 @@ class MeasurementFile:
 
     def append(self, measurement: Measurement) -> None:
         """Save a measurement."""
-        whole = (read_regular(self._path, _MAX_BYTES) or b"").rpartition(b"\n")[0]
+        stored = read_regular(self._path, _MAX_BYTES) or b""
+        complete_lines, _, _ = stored.rpartition(b"\n")
         line = json.dumps(dataclasses.asdict(measurement), sort_keys=True).encode()
-        write_atomically(self._path, [whole + b"\n" if whole else b"", line + b"\n"])
+        write_atomically(self._path, [complete_lines + b"\n" if complete_lines else b"", line + b"\n"])
 
 
 def load_measurements(directory: Path) -> list[Measurement]:
@@ -175,43 +199,44 @@ def compute_percentile(values: Sequence[float], share: float) -> float:
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
 
 
-CAUGHT_UP_BLOCKS = 3
-"""Before a step is measured, this many new blocks together must contain updates of exactly the step's trainers."""
-MIN_ROUNDS = 2
-DELIVERY_CHECK_S = 60.0
-EARLIER_BLOCKS = 16
-"""Blocks from before the test that are read too. They say which of its first updates were awaited or overtaken."""
-
-
 @contextmanager
-def open_bench(
-    site: LoadTarget, genesis: Genesis, plan: LoadPlan, timetable: Timetable, say: Say
+def open_step_runner(
+    system: LoadTarget, genesis: Genesis, plan: LoadPlan, timetable: Timetable, say: Say
 ) -> Iterator[StepRunner]:
-    """Context manager: connect to a site, follow its chain, and yield the ``StepRunner`` that measures steps.
+    """Context manager: connect to a system, follow its chain, and yield the ``StepRunner`` that measures steps.
 
-    **Raises** TransientError, DataError.
+    Raises:
+        TransientError: If the ledgers or Kafka do not answer.
+        DataError: If they do not have this chain.
     """
     tls = find_tls()
     with ExitStack() as stack:
-        ledger = stack.enter_context(closing(LedgerClient(site.ledgers, tls)))
-        reader = LedgerReader(site.ledgers, tls, genesis)
-        watch = stack.enter_context(BlockArrivals(reader))
-        start = 0 if site.is_new else max(0 if reader.first == 1 else reader.first, reader.height - EARLIER_BLOCKS)
-        verifier = stack.enter_context(BlockVerifier(genesis, ledger, start, lambda: watch.height))
+        ledger = stack.enter_context(closing(LedgerClient(system.ledgers, tls)))
+        reader = LedgerReader(system.ledgers, tls, genesis)
+        arrivals = stack.enter_context(BlockArrivals(reader))
+
+        start = 0
+        if not system.is_new:
+            oldest = 0 if reader.first == 1 else reader.first  # ledgers may have deleted old blocks
+            start = max(oldest, reader.height - EARLIER_BLOCKS)
+        verifier = stack.enter_context(BlockVerifier(genesis, ledger, start, lambda: arrivals.height))
 
         delivery = None
-        if site.kafka is not None:
-            topic = KafkaTopic(site.kafka, get_topic_names(genesis)[1])
-            delivery = stack.enter_context(DeliveryCheck(topic, lambda: watch.height, from_start=site.is_new))
-        announce = stack.enter_context(announcing(site.open_metrics, say))
-        yield StepRunner(site, plan, say, announce, timetable, genesis, ChainObservers(watch, verifier, delivery))
+        if system.kafka is not None:
+            _, updates_name = get_topic_names(genesis)
+            topic = KafkaTopic(system.kafka, updates_name)
+            delivery = stack.enter_context(DeliveryCheck(topic, lambda: arrivals.height, from_start=system.is_new))
+
+        announce = stack.enter_context(announcing(system.open_metrics, say))
+        observers = ChainObservers(arrivals, verifier, delivery)
+        yield StepRunner(system, plan, say, announce, timetable, genesis, observers)
 
 
 @dataclass(frozen=True)
 class ChainObservers:
     """What follows the chain during a load test. ``delivery`` is None if Kafka cannot be reached."""
 
-    watch: BlockArrivals
+    arrivals: BlockArrivals
     verifier: BlockVerifier
     delivery: DeliveryCheck | None
 
@@ -225,11 +250,21 @@ class _Readings:
 
 
 class StepRunner:
-    """Measures steps on one site."""
+    """Measures steps on one system.
+
+    Args:
+        system: The running system, which this scales.
+        plan: Gives the lengths of the phases, and the timeouts.
+        say: Gets the messages for the user.
+        announce: Tells the dashboards the current step and phase.
+        timetable: Is told when each activity begins.
+        genesis: The chain's genesis.
+        observers: They follow the chain already.
+    """
 
     def __init__(
         self,
-        site: LoadTarget,
+        system: LoadTarget,
         plan: LoadPlan,
         say: Say,
         announce: Announce,
@@ -237,37 +272,46 @@ class StepRunner:
         genesis: Genesis,
         observers: ChainObservers,
     ) -> None:
-        self._site = site
+        self._system = system
         self._plan = plan
         self._say = say
         self._announce = announce
         self._timetable = timetable
         self._genesis = genesis
-        self._watch = observers.watch
+        self._arrivals = observers.arrivals
         self._verifier = observers.verifier
         self._delivery_check = observers.delivery
-        self._book = observers.verifier.decisions
+        self._decisions = observers.verifier.decisions
         self._silence_s = plan.ready_timeout_s + genesis.params.sync.round_timeout_ms / 1000
 
     def measure(self, step: LoadStep, repeat: int, *, drain: bool) -> Measurement:
-        """Measure one step. With ``drain``, stop the trainers before the checks, so that these cover the last updates.
+        """Measure one step.
 
-        **Raises** VerificationError when an invariant is violated, TransientError when the chain stalls.
+        Args:
+            step: The numbers of nodes.
+            repeat: Which repeat of the step this is, from 1.
+            drain: Whether to stop the trainers before the checks, so that these cover the last updates.
+
+        Raises:
+            VerificationError: If an invariant is violated.
+            TransientError: If the chain stalls.
         """
         counts: dict[ScaledRole, int] = {"trainer": step.trainers, "validator": step.validators}
         joining_blocks = self._scale(step, counts)
 
         with ExitStack() as stack:
-            nodes = {role: stack.enter_context(self._site.open_metrics(role, count)) for role, count in counts.items()}
+            nodes = {
+                role: stack.enter_context(self._system.open_metrics(role, count)) for role, count in counts.items()
+            }
             self._begin(step, "warm-up", Activity.WARM_UP, "warming up")
-            self._pass(self._plan.warm_up)
+            self._await_window(self._plan.warm_up)
 
             # Both readings follow a block, so they cover whole rounds.
             self._timetable.begin(Activity.READ_METRICS)
             stack.enter_context(self._verifier.pausing())
             before = self._read_counters(nodes)
             self._begin(step, "measure", Activity.MEASURE, "measuring")
-            blocks = self._pass(self._plan.measure)
+            blocks = self._await_window(self._plan.measure)
             self._timetable.begin(Activity.READ_METRICS)
             after = self._read_counters(nodes)
             min_interval_s = read_min_interval(nodes["trainer"])
@@ -276,6 +320,7 @@ class StepRunner:
                 self._drain(step)
             self._begin(step, "check", Activity.CHECK, "checking blocks and updates")
             checks = self._check()
+
         measured = self._summarise(step, repeat, blocks, before, after)
         return dataclasses.replace(
             measured, checks=checks, min_interval_s=min_interval_s, joining_blocks=joining_blocks
@@ -287,92 +332,92 @@ class StepRunner:
 
     def _read_counters(self, nodes: Mapping[ScaledRole, Sequence[str]]) -> _Readings:
         busy = {role: read_busy(addresses, self._say) for role, addresses in nodes.items()}
-        return _Readings(busy, self._site.meter.read())
+        return _Readings(busy, self._system.meter.read())
 
     def _scale(self, step: LoadStep, counts: Mapping[ScaledRole, int]) -> int | None:
         """Set the numbers of nodes, wait until all trainers take part, and return ``Measurement.joining_blocks``."""
-        present = read_step(self._site.scaler)
-        first = self._watch.height + 1
+        present = read_step(self._system.scaler)
+        first = self._arrivals.height + 1
         if (scaling := find_scaling(present, step)) is not None:
             self._begin(step, "scale", scaling, f"scaling from {present.name}")
-        scale(self._site.scaler, counts, self._plan.ready_timeout_s)
+        scale(self._system.scaler, counts, self._plan.ready_timeout_s)
 
-        ready = self._watch.height
+        ready = self._arrivals.height
         self._begin(step, "scale", Activity.AWAIT_UPDATES, "waiting for all trainers to take part")
-        self._catch_up(step)
+        self._await_trainers(step)
         adds_trainers = present.trainers < step.trainers
-        return self._book.count_joining_blocks(first, ready, step.trainers) if adds_trainers else None
+        return self._decisions.count_joining_blocks(first, ready, step.trainers) if adds_trainers else None
 
-    def _catch_up(self, step: LoadStep) -> None:
+    def _await_trainers(self, step: LoadStep) -> None:
         """Wait until the newest blocks contain updates of all trainers."""
 
-        def is_so(blocks: Sequence[AnnouncedBlock]) -> bool:
+        def is_done(blocks: Sequence[AnnouncedBlock]) -> bool:
             if not blocks:
                 return False
             last = blocks[-1].height
             self._verifier.catch_up(last)
             # After the backstop is turned off, steps need a few rounds to grow to their full length (JOINT-9).
-            if self._book.count_shortened(last, last) and not has_backstop(
-                self._verifier.get_configuration(last).params
-            ):
+            is_shortened = self._decisions.count_shortened(last, last) > 0
+            if is_shortened and not has_backstop(self._verifier.get_configuration(last).params):
                 return False
-            return len(self._book.list_trainers(last - CAUGHT_UP_BLOCKS + 1, last)) == step.trainers
+            return len(self._decisions.list_trainers(last - CAUGHT_UP_BLOCKS + 1, last)) == step.trainers
 
         what = f"updates of exactly {show_count(step.trainers, 'trainer')}"
-        self._watch.wait(is_so, what, self._silence_s, self._plan.ready_timeout_s)
+        self._arrivals.wait(is_done, what, self._silence_s, self._plan.ready_timeout_s)
 
     def _drain(self, step: LoadStep) -> None:
         self._begin(step, "drain", Activity.REMOVE_TRAINERS, "stopping the trainers")
-        scale(self._site.scaler, {"trainer": 0}, self._plan.ready_timeout_s)
+        scale(self._system.scaler, {"trainer": 0}, self._plan.ready_timeout_s)
         self._begin(step, "drain", Activity.DRAIN, "draining")
-        self._watch.wait_for_silence(self._plan.drain.quiet_s, self._plan.drain.timeout_s)
+        self._arrivals.wait_for_silence(self._plan.drain.quiet_s, self._plan.drain.timeout_s)
 
-    def _pass(self, window: Window) -> tuple[AnnouncedBlock, ...]:
+    def _await_window(self, window: Window) -> tuple[AnnouncedBlock, ...]:
         """Wait until a phase of a step is over, and return its blocks. A phase starts and ends with a block."""
-        first = self._watch.height  # the last block of the phase before
+        first = self._arrivals.height  # the last block of the phase before
         rounds = max(MIN_ROUNDS, window.rounds or 0)
 
-        def is_so(_: Sequence[AnnouncedBlock]) -> bool:
-            blocks = self._watch.list_blocks(first)
-            done = len(blocks) > rounds
-            return done and blocks[-1].at_s - blocks[0].at_s >= (window.seconds or 0)
+        def is_done(_: Sequence[AnnouncedBlock]) -> bool:
+            blocks = self._arrivals.list_blocks(first)
+            has_rounds = len(blocks) > rounds
+            return has_rounds and blocks[-1].at_s - blocks[0].at_s >= (window.seconds or 0)
 
-        self._watch.wait(is_so, "the rounds of a step", self._silence_s)
-        return self._watch.list_blocks(first)
+        self._arrivals.wait(is_done, "the rounds of a step", self._silence_s)
+        return self._arrivals.list_blocks(first)
 
     def _check(self) -> dict[str, str]:
-        """Verify all invariants after a step. **Raises** VerificationError, DataError."""
+        """Verify all invariants after a step, and return what was verified, in words."""
         updates = self._check_updates()
-        verified = f"blocks {self._verifier.start + 1} to {self._book.height} verified by certificates and bodies"
+        verified = f"blocks {self._verifier.start + 1} to {self._decisions.height} verified by certificates and bodies"
         return {
             "chain": verified + (", and the newest model by its digest" if self._verifier.check_model() else ""),
-            "heights": self._check_heads(self._book.height),
+            "heights": self._check_heads(self._decisions.height),
             "updates": updates,
         }
 
     def _check_heads(self, height: int) -> str:
-        """Check that all ledgers reached the same head. **Raises** VerificationError."""
-        seen = {block.height: block.digest for block in self._watch.list_blocks(0)}
-        for address in self._site.ledgers:
+        """Check that all ledgers reached the same head."""
+        seen = {block.height: block.digest for block in self._arrivals.list_blocks(0)}
+        for address in self._system.ledgers:
             wait_until(
                 functools.partial(_is_at, address, height, seen),
                 f"{address} to be at height {height}",
                 DELIVERY_CHECK_S,
             )
-        return f"no gap up to {height}, same head at {show_count(len(self._site.ledgers), 'ledger')}"
+        return f"no gap up to {height}, same head at {show_count(len(self._system.ledgers), 'ledger')}"
 
     def _check_updates(self) -> str:
+        """Verify the new blocks and that no update was lost, and return what was verified, in words."""
         delivery = self._delivery_check
         if delivery is not None:
             delivery.catch_up(DELIVERY_CHECK_S)
-        self._verifier.catch_up(self._watch.height)
+        self._verifier.catch_up(self._arrivals.height)
         if delivery is None:
             return "none decided twice; lost updates not checked, because the Kafka address is unknown (--kafka)"
 
-        statuses = delivery.count_statuses(self._book, self._verifier.find_name)
+        statuses = delivery.count_statuses(self._decisions, self._verifier.find_name)
         if statuses[DeliveryStatus.LOST]:
             raise VerificationError(
-                self._book.height,
+                self._decisions.height,
                 "ROUND-12",
                 f"{statuses[DeliveryStatus.LOST]} updates were published completely and in time, but no block "
                 "decides them",
@@ -383,18 +428,23 @@ class StepRunner:
     def _summarise(
         self, step: LoadStep, repeat: int, blocks: Sequence[AnnouncedBlock], before: _Readings, after: _Readings
     ) -> Measurement:
-        first = blocks[0]
-        last = blocks[-1]
-        configuration = self._verifier.get_configuration(last.height)
+        """Return the measurement for these blocks. The first one only marks the start, and is not measured."""
+        first = blocks[1].height
+        last = blocks[-1].height
+        configuration = self._verifier.get_configuration(last)
         shares = {role: compute_busy_share(before.busy[role], after.busy[role]) for role in before.busy}
-        trainers = self._book.list_trainers(first.height + 1, last.height)
+
+        chain = get_chain_id(self._genesis).hex()[:8]
+        trainers = show_count(len(self._decisions.list_trainers(first, last)), "trainer")
+        validators = show_count(len(configuration.validators), "validator")
+
         return Measurement(
             trainers=step.trainers,
             validators=step.validators,
             repeat=repeat,
-            seconds=last.at_s - first.at_s,
+            seconds=blocks[-1].at_s - blocks[0].at_s,
             decided=sum(block.decided for block in blocks[1:]),
-            accepted=self._book.count_accepted(first.height + 1, last.height),
+            accepted=self._decisions.count_accepted(first, last),
             round_s=tuple(later.at_s - earlier.at_s for earlier, later in itertools.pairwise(blocks)),
             cores=compute_cores(before.usage, after.usage),
             machine_share=compute_machine_share(before.usage, after.usage),
@@ -403,13 +453,10 @@ class StepRunner:
             sync=configuration.params.sync.scheme,
             round_timeout_ms=configuration.params.sync.round_timeout_ms,
             busy_share={role: share for role, share in shares.items() if share is not None},
-            passes=self._book.count_passes(first.height + 1, last.height),
-            shortened=self._book.count_shortened(first.height + 1, last.height),
-            blocks=(
-                f"blocks {first.height + 1} to {last.height} of chain {get_chain_id(self._genesis).hex()[:8]}, with "
-                f"{show_count(len(trainers), 'trainer')} and {show_count(len(configuration.validators), 'validator')}"
-            ),
-            deadlines=self._book.count_deadlines(first.height + 1, last.height),
+            passes=self._decisions.count_passes(first, last),
+            shortened=self._decisions.count_shortened(first, last),
+            blocks=f"blocks {first} to {last} of chain {chain}, with {trainers} and {validators}",
+            deadlines=self._decisions.count_deadlines(first, last),
         )
 
 
@@ -422,7 +469,7 @@ def _describe_settings(task: str, params: ChainParams) -> str:
 
 
 def _is_at(address: str, height: int, seen: dict[int, bytes]) -> bool:
-    """Return whether a ledger has reached a height. **Raises** VerificationError when its head differs from ours."""
+    """Return whether a ledger has reached a height. Raise VerificationError if its head is not one that was seen."""
     with closing(LedgerClient((address,), find_tls())) as client:
         head = client.get_head()
     if head is None or head.height < height:

@@ -127,12 +127,16 @@ class LoadPlan(_PlanSettings):
         measured together, the nearest number first. Among these, every second repeat runs backwards. So steps are
         reached from both sides, and a steady drift of the machine affects all about equally.
         """
-        sweep = [
-            (repeat, step)
-            for repeat in range(1, self.repeats + 1)
-            for step in (self.steps if repeat % 2 else reversed(self.steps))
-        ]
-        return sorted(sweep, key=lambda each: (abs(each[1].validators - validators), each[1].validators))
+        sweep = []
+        for repeat in range(1, self.repeats + 1):
+            steps = self.steps if repeat % 2 else self.steps[::-1]
+            sweep += [(repeat, step) for step in steps]
+
+        def by_distance(measurement: tuple[int, LoadStep]) -> tuple[int, int]:
+            _, step = measurement
+            return abs(step.validators - validators), step.validators
+
+        return sorted(sweep, key=by_distance)
 
     def describe(self) -> dict[str, Any]:
         """Return the plan as JSON data. Files that mean the same plan give the same data."""
@@ -142,11 +146,13 @@ class LoadPlan(_PlanSettings):
 def parse_ratio(text: str, nodes: int) -> LoadStep:
     """Divide ``nodes`` into trainers and validators by the ratio ``T:V``.
 
-    **Raises** UsageError when that is impossible.
+    Raises:
+        UsageError: If the text is no ratio, or does not divide the nodes evenly.
     """
     match = re.fullmatch(r"(\d{1,6}):(\d{1,6})", text)
     if match is None or not int(match[1]) or not int(match[2]):
         raise UsageError(f"must be TRAINERS:VALIDATORS, such as 7:3, not {text!r}.")
+
     trainers = int(match[1])
     validators = int(match[2])
     share, rest = divmod(nodes, trainers + validators)
@@ -159,14 +165,24 @@ def parse_ratio(text: str, nodes: int) -> LoadStep:
 
 
 def load_load_plan(path: Path) -> LoadPlan:
-    """Read a plan file. **Raises** DataError when it cannot be read, UsageError that names the first invalid key."""
+    """Read a plan file.
+
+    Raises:
+        DataError: If it cannot be read.
+        UsageError: If it is invalid. The message names the first invalid key.
+    """
     return read_plan(path.name, load_text(path, "plan", "`flobc docs load-tests`"))
 
 
 def read_plan(name: str, text: str) -> LoadPlan:
-    """Read a plan from text. ``name`` is the plan's name if the text does not contain one. **Raises** UsageError."""
+    """Read a plan from text. ``name`` is the plan's name if the text does not contain one.
+
+    Raises:
+        UsageError: If it is invalid. The message names the first invalid key.
+    """
     source, root = parse_document(name, text, "plan", "`flobc docs load-tests`")
     file = read_model(_PlanFile, source, root)
+
     steps = _list_steps(source, file)
     source.require(steps, "steps", "must have at least one ratio.")
     source.require(
@@ -174,8 +190,10 @@ def read_plan(name: str, text: str) -> LoadPlan:
         "",
         "has the same ratio twice; use repeats, of which every second one runs backwards.",
     )
+
     values = {key: getattr(file, key) for key in _PlanSettings.model_fields}
-    return LoadPlan.model_construct(**values | {"name": file.name or Path(name).stem, "steps": steps, "source": text})
+    values |= {"name": file.name or Path(name).stem, "steps": steps, "source": text}
+    return LoadPlan.model_construct(**values)
 
 
 def _list_steps(source: SourceFile, file: _PlanFile) -> tuple[LoadStep, ...]:
@@ -186,6 +204,7 @@ def _list_steps(source: SourceFile, file: _PlanFile) -> tuple[LoadStep, ...]:
         raise source.build_error("", 'needs both nodes and ratios, such as nodes: 10 and ratios: ["7:3", "6:4"].')
     if file.nodes is None:
         return file.steps
+
     steps = []
     for index, ratio in enumerate(file.ratios):
         try:

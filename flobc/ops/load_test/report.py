@@ -1,4 +1,4 @@
-"""Writes the report of a load test: throughput and round times as CSV, JSON, Markdown and a picture.
+"""Writes the report of a load test: throughput and round times as CSV, JSON, Markdown and plots.
 
 A curve is fitted to the results. It shows how many trainers saturate the system.
 """
@@ -8,10 +8,11 @@ from __future__ import annotations
 import dataclasses
 import math
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from flobc.chain.machine_info import describe_machine
 from flobc.errors import DataError
@@ -33,20 +34,70 @@ from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 from flobc.report.writer import build_json, write_files
 from flobc.text.formatting import build_csv, build_table, show_count
 
+Number = TypeVar("Number", int, float)
+
+QUIET_SHARE = 0.05
+"""Machines count as quiet if other processes use at most this share of their processors."""
+THROUGHPUT = "throughput"
+ROUNDS = "rounds"
+_TITLES = (
+    "ratio",
+    "trainers",
+    "validators",
+    "repeats",
+    "rounds",
+    "updates_per_s",
+    "updates_per_s_low",
+    "updates_per_s_high",
+    "accepted_share",
+    "round_p50_s",
+    "round_p95_s",
+    "round_p99_s",
+    "efficiency",
+    "machine_share",
+    "others_share",
+    "marked",
+    "passes",
+    "shortened_share",
+    "limit",
+    "joining_blocks",
+    "computing_s_trainer",
+    "waiting_s_trainer",
+    "computing_s_validator",
+    "waiting_s_validator",
+)
+_LEGEND = (
+    f"{INTERVALS} Each repeat gives one value. Percentiles cover the rounds of all repeats. Efficiency is the "
+    "throughput per trainer, relative to the step with the fewest trainers. Machine is the highest CPU usage in any "
+    "repeat, and others is the part of it that did not belong to the load test; *marked* points are excluded from "
+    "the curve."
+)
+
 
 @dataclass(frozen=True)
 class StepResult:
     """The results of one step over all its repeats.
 
-    - ``round_p50_s``, ``round_p95_s``, ``round_p99_s``: percentiles of the round times of all repeats.
-    - ``efficiency``: throughput per trainer, relative to the step with the fewest trainers.
-    - ``machine_share``, ``others_share``: the highest values of all repeats, or None if unknown.
-    - ``marked``: whether ``machine_share`` exceeds the plan's limit. The fit then ignores this step.
-    - ``computing_s``, ``waiting_s``: the two parts of a mean round for the busiest node of each role, where known.
-    - ``passes``: mean number of passes of joint scoring in a round.
-    - ``shortened_share``: share of the rounds in which the backstop shortened or cancelled the step.
-    - ``limit``: what limits the speed.
-    - ``joining_blocks``: the highest value of all repeats in which trainers were added, or None.
+    Attributes:
+        step: The numbers of nodes.
+        repeats: The number of measurements.
+        rounds: The number of measured rounds in all of them.
+        updates_per_s: The throughput, with its confidence interval. Each repeat gives one value.
+        accepted_share: The share of the decided updates that were accepted.
+        round_p50_s: The median round time of all repeats.
+        round_p95_s: The 95th percentile.
+        round_p99_s: The 99th percentile.
+        efficiency: The throughput per trainer, relative to the step with the fewest trainers.
+        cores: The number of processors that each role used on average.
+        machine_share: The highest ``Measurement.machine_share`` of all repeats, or None if unknown.
+        others_share: The same for ``Measurement.others_share``.
+        marked: Whether ``machine_share`` exceeds the plan's limit. The fit then ignores this step.
+        computing_s: How long the busiest node of each role computes in a mean round, where known.
+        waiting_s: The rest of that round.
+        passes: The mean number of passes of joint scoring in a round.
+        shortened_share: The share of the rounds in which the backstop shortened or cancelled the step.
+        limit: What limits the speed.
+        joining_blocks: The highest value of all repeats in which trainers were added, or None.
     """
 
     step: LoadStep
@@ -139,9 +190,10 @@ def compute_results(plan: LoadPlan, measurements: Sequence[Measurement]) -> Load
     measured = [step for step in plan.steps if by_step[step]]
     if not measured:
         return LoadResults((), None)
-    minimum = min(measured, key=lambda step: step.trainers)
-    alone = statistics.fmean(each.updates_per_s for each in by_step[minimum]) / minimum.trainers
-    points = tuple(_build_point(plan, step, by_step[step], alone) for step in measured)
+
+    smallest = min(measured, key=lambda step: step.trainers)
+    base_rate = statistics.fmean(each.updates_per_s for each in by_step[smallest]) / smallest.trainers
+    points = tuple(_build_point(plan, step, by_step[step], base_rate) for step in measured)
     fit = fit_curve(select_fitted(points))
     return LoadResults(points, fit, describe_conclusion(measurements, plan.max_machine_share))
 
@@ -168,103 +220,117 @@ def fit_curve(points: Sequence[StepResult]) -> Fit | None:
     usable = [point for point in points if point.updates_per_s.mean > 0]
     if len({point.step.trainers for point in usable}) < MIN_FIT or not is_equal_work([point.work for point in usable]):
         return None
+
     trainers = [point.step.trainers for point in usable]
     seconds = [point.step.trainers / point.updates_per_s.mean for point in usable]
     slope, start = statistics.linear_regression(trainers, seconds)
+
+    # Neither part of a round can be negative.
     if slope <= 0:
-        return Fit(statistics.fmean(seconds), 0.0)
-    return Fit(start, slope) if start > 0 else Fit(0.0, statistics.fmean(seconds) / statistics.fmean(trainers))
+        return Fit(fixed_s=statistics.fmean(seconds), per_trainer_s=0.0)
+    if start <= 0:
+        return Fit(fixed_s=0.0, per_trainer_s=statistics.fmean(seconds) / statistics.fmean(trainers))
+    return Fit(fixed_s=start, per_trainer_s=slope)
 
 
-def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement], alone: float) -> StepResult:
+def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement], base_rate: float) -> StepResult:
+    """Combine a step's repeats. ``base_rate`` is the throughput per trainer that counts as fully efficient."""
     rate = estimate_mean([each.updates_per_s for each in repeats], NOT_NEGATIVE)
-    rounds = [seconds for each in repeats for seconds in each.round_s]
-    shares = [each.machine_share for each in repeats if each.machine_share is not None]
-    roles = sorted({role for each in repeats for role in each.cores})
     decided = sum(each.decided for each in repeats)
-    share = max(shares, default=None)
-    computing_s: dict[str, float] = {
-        role: sum(each.busy_share[role] * each.seconds for each in repeats) / len(rounds)
-        for role in SCALED_ROLES
-        if all(role in each.busy_share for each in repeats)
-    }
-    round_s = sum(each.seconds for each in repeats) / len(rounds)
     work = compute_work(repeats)
+
+    rounds_s = [seconds for each in repeats for seconds in each.round_s]
+    mean_round_s = sum(each.seconds for each in repeats) / len(rounds_s)
+    computing_s: dict[str, float] = {}
+    for role in SCALED_ROLES:
+        if all(role in each.busy_share for each in repeats):
+            computing_s[role] = sum(each.busy_share[role] * each.seconds for each in repeats) / len(rounds_s)
+
+    roles = sorted({role for each in repeats for role in each.cores})
+    machine_share = _find_highest(each.machine_share for each in repeats)
+
     return StepResult(
         step=step,
         repeats=len(repeats),
-        rounds=len(rounds),
+        rounds=len(rounds_s),
         updates_per_s=rate,
         accepted_share=sum(each.accepted for each in repeats) / decided if decided else 0.0,
-        round_p50_s=compute_percentile(rounds, 0.5),
-        round_p95_s=compute_percentile(rounds, 0.95),
-        round_p99_s=compute_percentile(rounds, 0.99),
-        efficiency=rate.mean / step.trainers / alone if alone else 0.0,
+        round_p50_s=compute_percentile(rounds_s, 0.5),
+        round_p95_s=compute_percentile(rounds_s, 0.95),
+        round_p99_s=compute_percentile(rounds_s, 0.99),
+        efficiency=rate.mean / step.trainers / base_rate if base_rate else 0.0,
         cores={role: statistics.fmean(each.cores.get(role, 0.0) for each in repeats) for role in roles},
-        machine_share=share,
-        others_share=max((each.others_share for each in repeats if each.others_share is not None), default=None),
-        marked=share is not None and share > plan.max_machine_share,
+        machine_share=machine_share,
+        others_share=_find_highest(each.others_share for each in repeats),
+        marked=machine_share is not None and machine_share > plan.max_machine_share,
         computing_s=computing_s,
-        waiting_s={role: round_s - seconds for role, seconds in computing_s.items()},
+        waiting_s={role: mean_round_s - seconds for role, seconds in computing_s.items()},
         passes=work.passes,
         shortened_share=work.shortened_share,
         limit=find_limit(repeats, plan.max_machine_share),
-        joining_blocks=max((each.joining_blocks for each in repeats if each.joining_blocks is not None), default=None),
+        joining_blocks=_find_highest(each.joining_blocks for each in repeats),
     )
+
+
+def _find_highest(values: Iterable[Number | None]) -> Number | None:
+    return max((value for value in values if value is not None), default=None)
 
 
 def draw(results: LoadResults, output: Path) -> None:
     """Draw throughput with its confidence intervals, and percentiles of round times, as PNG and SVG files."""
+    # The points of the series come first, so that its curve is one piece.
     series = select_series(results.points)
     points = [*series, *(point for point in results.points if point not in series)]
-    indices = range(len(points))
     names = tuple(point.step.name for point in points)
-    rates = []
+
+    rates = [*_build_measured_lines(points), *_build_fitted_lines(results, series)]
+    labels = AxisLabels("Throughput", "trainers : validators", "updates decided per second (1/s)", names)
+    draw_lines(labels, [Panel("", tuple(rates))], output / THROUGHPUT)
+
+    places = range(len(points))
+    percentiles = (
+        Line("p50", places, [point.round_p50_s for point in points]),
+        Line("p95", places, [point.round_p95_s for point in points]),
+        Line("p99", places, [point.round_p99_s for point in points]),
+    )
+    labels = AxisLabels("Rounds", "trainers : validators", "time between blocks (s)", names)
+    draw_lines(labels, [Panel("", percentiles)], output / ROUNDS)
+
+
+def _build_measured_lines(points: Sequence[StepResult]) -> list[Line]:
+    lines = []
     for marked, name in ((False, "measured, 95 % interval"), (True, "machine too busy, excluded")):
-        drawn = [(index, point.updates_per_s) for index, point in enumerate(points) if point.marked is marked]
-        if drawn:
-            xs, estimates = zip(*drawn, strict=True)
-            intervals = list(map(get_interval, estimates))
-            rates.append(Line(name, xs, [each.mean for each in estimates], intervals, bars=True, is_joined=False))
+        places = [place for place, point in enumerate(points) if point.marked is marked]
+        if places:
+            rates = [points[place].updates_per_s for place in places]
+            intervals = [get_interval(rate) for rate in rates]
+            lines.append(Line(name, places, [rate.mean for rate in rates], intervals, bars=True, is_joined=False))
+    return lines
+
+
+def _build_fitted_lines(results: LoadResults, series: Sequence[StepResult]) -> list[Line]:
     fit = results.fit
-    if fit is not None:
-        places = range(len(series))
-        rates.append(Line("fitted curve", places, [fit.compute(point.step.trainers) for point in series]))
-        if results.saturated is not None:  # otherwise it is mostly noise, and dwarfs the measurements
-            rates.append(Line("its maximum", places, [fit.ceiling] * len(series)))
-    rounds = [
-        Line(name, indices, [getattr(point, f"round_{name}_s") for point in points]) for name in ("p50", "p95", "p99")
-    ]
-    for name, title, unit, lines in (
-        (THROUGHPUT, "Throughput", "updates decided per second (1/s)", rates),
-        (ROUNDS, "Rounds", "time between blocks (s)", rounds),
-    ):
-        labels = AxisLabels(title, "trainers : validators", unit, names)
-        draw_lines(labels, [Panel("", tuple(lines))], output / name)
+    if fit is None:
+        return []
 
-
-QUIET_SHARE = 0.05
-"""Machines count as quiet if other processes use at most this share of their processors."""
-THROUGHPUT = "throughput"
-ROUNDS = "rounds"
-_TITLES = (
-    *("ratio", "trainers", "validators", "repeats", "rounds", "updates_per_s", "updates_per_s_low"),
-    *("updates_per_s_high", "accepted_share", "round_p50_s", "round_p95_s", "round_p99_s", "efficiency"),
-    *("machine_share", "others_share", "marked", "passes", "shortened_share", "limit", "joining_blocks"),
-    *("computing_s_trainer", "waiting_s_trainer", "computing_s_validator", "waiting_s_validator"),
-)
+    places = range(len(series))
+    lines = [Line("fitted curve", places, [fit.compute(point.step.trainers) for point in series])]
+    if results.saturated is not None:  # otherwise it is mostly noise, and dwarfs the measurements
+        lines.append(Line("its maximum", places, [fit.ceiling] * len(series)))
+    return lines
 
 
 def write_report(plan: LoadPlan, target: str, output: Path, measurements: Sequence[Measurement]) -> None:
-    """Write ``report.csv``, ``report.json``, ``report.md``, pictures and the calibrated scenario into ``output``."""
+    """Write ``report.csv``, ``report.json``, ``report.md``, plots and the calibrated scenario into ``output``."""
     results = compute_results(plan, measurements)
     texts = {
         "report.csv": _build_csv(results),
-        "report.json": build_json(describe(plan, target, results), allow_nan=False),
+        "report.json": build_json(describe_results(plan, target, results), allow_nan=False),
         "report.md": build_markdown(plan, target, results, measurements),
     }
     with suppress(DataError):  # the report says why
         texts[SCENARIO] = build_scenario(fit_costs(measurements, plan.max_machine_share))
+
     write_files(output, texts)
     if results.points:
         draw(results, output)
@@ -290,27 +356,28 @@ def describe_point(point: StepResult) -> dict[str, object]:
     return {"ratio": point.step.name, **data.pop("step").model_dump(), **data}
 
 
-def describe(plan: LoadPlan, target: str, results: LoadResults) -> dict[str, object]:
+def describe_results(plan: LoadPlan, target: str, results: LoadResults) -> dict[str, object]:
     """Return the whole report as JSON data."""
-    fit = results.fit
     best = results.best
     saturated = results.saturated
     return {
         "plan": plan.describe(),
         "target": target,
         "points": [describe_point(point) for point in results.points],
-        "fit": None
-        if fit is None
-        else {
-            "fixed_s": fit.fixed_s,
-            "per_trainer_s": fit.per_trainer_s,
-            "ceiling_updates_per_s": fit.ceiling if math.isfinite(fit.ceiling) else None,
-            "knee_trainers": fit.knee if math.isfinite(fit.knee) else None,
-        },
+        "fit": None if results.fit is None else _describe_fit(results.fit),
         "comparable": is_equal_work([point.work for point in results.points]),
         "best": None if best is None else best.step.name,
         "saturated": None if saturated is None else saturated.step.name,
         "conclusion": results.conclusion,
+    }
+
+
+def _describe_fit(fit: Fit) -> dict[str, float | None]:
+    return {
+        "fixed_s": fit.fixed_s,
+        "per_trainer_s": fit.per_trainer_s,
+        "ceiling_updates_per_s": fit.ceiling if math.isfinite(fit.ceiling) else None,
+        "knee_trainers": fit.knee if math.isfinite(fit.knee) else None,
     }
 
 
@@ -321,6 +388,7 @@ def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
     marked = [point for point in results.points if point.marked]
     if best is None:
         return "There are no measurements yet."
+
     words = f"Highest throughput: {best.updates_per_s} updates/s at {best.step.name}."
     if len(results.points) > 1:
         words += f" {describe_work([point.work for point in results.points])}"
@@ -329,6 +397,7 @@ def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
             f" At {len(marked)} of {len(results.points)} points, a machine used more than {plan.max_machine_share:.0%} "
             "of its processors. These points are marked and excluded from the curve, because the machine limited them."
         )
+
     if not is_equal_work([point.work for point in select_fitted(results.points)]):
         return words
     if fit is None:
@@ -337,6 +406,7 @@ def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
         return f"{words} No saturation: each trainer adds as much throughput as the first one."
     if results.saturated is None:  # the knee would be an extrapolation, often of noise
         return f"{words} No ratio of this plan saturates the system."
+
     bend = (
         f"Beyond {fit.knee:.1f} trainers, each further trainer adds less than half as much throughput as the first "
         f"one. The curve's maximum is {fit.ceiling:.3g} updates/s"
@@ -371,42 +441,23 @@ def describe_calibration(plan: LoadPlan, measurements: Sequence[Measurement]) ->
 
 def build_markdown(plan: LoadPlan, target: str, results: LoadResults, measurements: Sequence[Measurement]) -> str:
     """Return the report for people."""
-    lines = [
-        f"# Load test: {plan.name}",
-        "",
-        describe_finding(plan, results),
-        "",
-        describe_quiet(results) if results.points else "",
-        "",
-        *_build_deadlines(measurements),
-        *_build_joining(results),
-        *_build_table(results),
-        "",
-        f"{INTERVALS} Each repeat gives one value. Percentiles cover the "
-        "rounds of all repeats. Efficiency is the throughput per trainer, relative to the step with the fewest "
-        "trainers. Machine is the highest CPU usage in any repeat, and others is the part of it that did not belong to "
-        "the load test; *marked* points are excluded from the curve.",
-        "",
-        f"![Throughput by ratio]({THROUGHPUT}.png) ![Round times by ratio]({ROUNDS}.png)" if results.points else "",
-        "",
-        *_build_fit(results),
-        *_build_waiting(results),
-        "## Simulation",
-        "",
-        describe_calibration(plan, measurements),
-        "",
-        "## Method",
-        "",
-        *_build_conditions(plan, target, measurements),
-        "",
-        "## Checks after each step",
-        "",
-        *(
-            f"- {measurement.step.name}, repeat {measurement.repeat}: {describe_checks(measurement)}"
-            for measurement in measurements
-        ),
-        *(["", "## Conclusion", "", results.conclusion] if results.conclusion else []),
-    ]
+    quiet = describe_quiet(results) if results.points else ""
+    lines = [f"# Load test: {plan.name}", "", describe_finding(plan, results), "", quiet, ""]
+    lines += _build_deadlines(measurements)
+    lines += _build_joining(results)
+
+    plots = f"![Throughput by ratio]({THROUGHPUT}.png) ![Round times by ratio]({ROUNDS}.png)" if results.points else ""
+    lines += [*_build_table(results), "", _LEGEND, "", plots, ""]
+    lines += _build_fit(results)
+    lines += _build_waiting(results)
+
+    lines += ["## Simulation", "", describe_calibration(plan, measurements), ""]
+    lines += ["## Method", "", *_build_conditions(plan, target, measurements), ""]
+    lines += ["## Checks after each step", ""]
+    lines += [f"- {each.step.name}, repeat {each.repeat}: {describe_checks(each)}" for each in measurements]
+    if results.conclusion:
+        lines += ["", "## Conclusion", "", results.conclusion]
+
     return "\n".join(lines) + "\n"
 
 
@@ -431,24 +482,25 @@ def _build_joining(results: LoadResults) -> list[str]:
 
 
 def _build_table(results: LoadResults) -> list[str]:
-    titles = [
-        *("trainers : validators", "updates/s", "accepted", "round p50 (s)", "p95 (s)", "p99 (s)", "efficiency"),
-        *("machine", "others", *(f"{role} (cores)" for role in results.roles), "repeats (rounds)"),
+    titles = ["trainers : validators", "updates/s", "accepted", "round p50 (s)", "p95 (s)", "p99 (s)", "efficiency"]
+    titles += ["machine", "others", *(f"{role} (cores)" for role in results.roles), "repeats (rounds)"]
+    return build_table(titles, [_list_cells(point, results.roles) for point in results.points])
+
+
+def _list_cells(point: StepResult, roles: Sequence[str]) -> list[str]:
+    return [
+        f"{point.step.name} *marked*" if point.marked else point.step.name,
+        str(point.updates_per_s),
+        f"{point.accepted_share:.0%}",
+        f"{point.round_p50_s:.3g}",
+        f"{point.round_p95_s:.3g}",
+        f"{point.round_p99_s:.3g}",
+        f"{point.efficiency:.0%}",
+        "?" if point.machine_share is None else f"{point.machine_share:.0%}",
+        "?" if point.others_share is None else f"{point.others_share:.0%}",
+        *(f"{point.cores.get(role, 0.0):.2g}" for role in roles),
+        f"{point.repeats} ({point.rounds})",
     ]
-    rows = [
-        [
-            point.step.name + (" *marked*" if point.marked else ""),
-            str(point.updates_per_s),
-            f"{point.accepted_share:.0%}",
-            *(f"{seconds:.3g}" for seconds in (point.round_p50_s, point.round_p95_s, point.round_p99_s)),
-            f"{point.efficiency:.0%}",
-            *("?" if each is None else f"{each:.0%}" for each in (point.machine_share, point.others_share)),
-            *(f"{point.cores.get(role, 0.0):.2g}" for role in results.roles),
-            f"{point.repeats} ({point.rounds})",
-        ]
-        for point in results.points
-    ]
-    return build_table(titles, rows)
 
 
 def _build_waiting(results: LoadResults) -> list[str]:
@@ -458,6 +510,7 @@ def _build_waiting(results: LoadResults) -> list[str]:
         parts = [part.get(role) for role in SCALED_ROLES for part in (point.computing_s, point.waiting_s)]
         seconds = ["?" if each is None else f"{each:.3g}" for each in parts]
         rows.append([point.step.name, *seconds, f"{point.passes:.2g}", point.limit])
+
     return [
         "## Computing and waiting",
         "",
@@ -484,6 +537,7 @@ def _build_conditions(plan: LoadPlan, target: str, measurements: Sequence[Measur
     steps: dict[str, list[str]] = {}
     for settings, name in dict.fromkeys((each.settings, each.step.name) for each in measurements if each.settings):
         steps.setdefault(settings, []).append(name)
+
     return [
         f"- on {target}",
         *(f"- at {', '.join(names)}, the chain ran with `{settings}`" for settings, names in steps.items()),

@@ -11,7 +11,7 @@ from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.chain.block_checks import read_certified_state
 from flobc.errors import DataError
 from flobc.ops.load_test.backstop import has_backstop, suspending_backstop
-from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_bench
+from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_step_runner
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import LoadResults, compute_results, write_report
 from flobc.ops.load_test.targets import LoadTarget, OwnSystem, Target, read_step, restoring
@@ -39,6 +39,12 @@ def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadRun:
 
     Each measurement is saved at once. After an interruption, the same call runs only the missing ones.
 
+    Args:
+        plan: Which steps to measure, how often and for how long.
+        target: The system to measure.
+        output: The directory for measurements and report.
+        say: Gets the messages about the progress.
+
     Raises:
         UsageError: If a step is not possible.
         VerificationError: If an invariant is violated after a step.
@@ -53,6 +59,7 @@ def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadRun:
     missing = len(plan.steps) * plan.repeats - len(done)
     if done:
         say(f"{len(done)} measurements exist already, {missing} are missing.")
+
     try:
         if missing:
             _measure(plan, target, done, file, timetable, say)
@@ -70,37 +77,38 @@ def _measure(
     timetable: Timetable,
     say: Say,
 ) -> None:
+    """Measure the repeats of steps that are not ``done``, and leave the system as it was."""
     if isinstance(target, OwnSystem):
         timetable.begin(Activity.START_SYSTEM, "Starting a system")
-    with ExitStack() as stack:
-        site = stack.enter_context(target.open())
-        state = _read_state(site)
-        present = read_step(site.scaler)
-        missing = [each for each in plan.list_sweep(present.validators) if each not in done]
-        suspends_backstop = _can_suspend_backstop(site, state, say)
 
-        changes_chain = suspends_backstop or missing[-1][1].validators != present.validators
-        ending = Activity.STOP_SYSTEM if site.is_new else Activity.RESTORE if changes_chain else Activity.ADD_TRAINERS
+    with ExitStack() as stack:
+        system = stack.enter_context(target.open())
+        state = _read_state(system)
+        present = read_step(system.scaler)
+        missing = [each for each in plan.list_sweep(present.validators) if each not in done]
+        suspends_backstop = _can_suspend_backstop(system, state, say)
+
+        steps = [step for _, step in missing]
+        ending = _choose_ending(system, changes_chain=suspends_backstop or steps[-1].validators != present.validators)
         opening = [Activity.SUSPEND_BACKSTOP] if suspends_backstop else []
-        steps = list_step_activities(present, (step for _, step in missing))
-        timetable.expect([*opening, Activity.CONNECT, *steps, ending, Activity.REPORT])
+        timetable.expect([*opening, Activity.CONNECT, *list_step_activities(present, steps), ending, Activity.REPORT])
         say(f"{show_count(len(missing), 'measurement')} to make. This takes {timetable.describe_time_left()}.")
 
         # The stack unwinds backwards. Trainers return first, because only a block can change a rule.
-        if not site.is_new:
-            stack.enter_context(restoring(site.scaler, say, plan.ready_timeout_s))
+        if not system.is_new:
+            stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s))
         if suspends_backstop:
-            stack.callback(_report_changed_rules, site, state, say)
-            stack.enter_context(suspending_backstop(site.backstop, state.params, timetable, say))
-            stack.enter_context(restoring(site.scaler, say, plan.ready_timeout_s, ("trainer",)))
-        stack.callback(timetable.begin, ending, "Stopping the system" if site.is_new else "Restoring the system")
+            stack.callback(_report_changed_rules, system, state, say)
+            stack.enter_context(suspending_backstop(system.backstop, state.params, timetable, say))
+            stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s, ("trainer",)))
+        stack.callback(timetable.begin, ending, "Stopping the system" if system.is_new else "Restoring the system")
 
         timetable.begin(Activity.CONNECT)
-        bench = stack.enter_context(open_bench(site, state.genesis, plan, timetable, say))
+        runner = stack.enter_context(open_step_runner(system, state.genesis, plan, timetable, say))
         try:
             for number, (repeat, step) in enumerate(missing, 1):
                 say(f"Measurement {number} of {len(missing)}: {step.name}, repeat {repeat} of {plan.repeats}")
-                measurement = bench.measure(step, repeat, drain=number == len(missing))
+                measurement = runner.measure(step, repeat, drain=number == len(missing))
                 file.append(measurement)
                 say(describe_measurement(measurement))
         except BaseException:
@@ -108,27 +116,34 @@ def _measure(
             raise
 
 
-def _read_state(site: LoadTarget) -> ChainState:
-    with closing(LedgerClient(site.ledgers, find_tls())) as ledger:
+def _choose_ending(system: LoadTarget, *, changes_chain: bool) -> Activity:
+    """Return what takes longest after the last step, which has stopped all trainers."""
+    if system.is_new:
+        return Activity.STOP_SYSTEM
+    return Activity.RESTORE if changes_chain else Activity.ADD_TRAINERS
+
+
+def _read_state(system: LoadTarget) -> ChainState:
+    with closing(LedgerClient(system.ledgers, find_tls())) as ledger:
         genesis = ledger.get_genesis()
         if genesis is None:
-            raise DataError(f"The ledgers at {', '.join(site.ledgers)} have no genesis; use other ledgers.")
+            raise DataError(f"The ledgers at {', '.join(system.ledgers)} have no genesis; use other ledgers.")
         return wait_until(lambda: read_certified_state(genesis, ledger), "the chain's state", _STATE_S)
 
 
-def _can_suspend_backstop(site: LoadTarget, state: ChainState, say: Say) -> bool:
+def _can_suspend_backstop(system: LoadTarget, state: ChainState, say: Say) -> bool:
     """Return whether the chain has a backstop that the test can turn off. Say so if it must stay on."""
     if not has_backstop(state.params):
         return False
-    obstacle = "the plan sets max_regression" if site.is_new else site.backstop.find_obstacle()
+    obstacle = "the plan sets max_regression" if system.is_new else system.backstop.find_obstacle()
     if obstacle is not None:
         say(f"The backstop stays on, because {obstacle}. The report will say whether the steps did comparable work.")
     return obstacle is None
 
 
-def _report_changed_rules(site: LoadTarget, before: ChainState, say: Say) -> None:
+def _report_changed_rules(system: LoadTarget, before: ChainState, say: Say) -> None:
     """Say if the rules are not as before. An upgrade gives a chain the release's values, whatever was in force."""
-    after = _read_state(site)
+    after = _read_state(system)
     if (after.params, after.configuration.training) != (before.params, before.configuration.training):
         say(
             f"The chain's rules are not those of block {before.height}, where the test began; see flobc status. If "

@@ -1,7 +1,7 @@
 """Targets of a load test: a new system on this machine, a running system, or a release on Kubernetes.
 
 Measurements of targets with different names are never combined. ``validate`` runs before the first step and checks that
-all steps are possible. ``open`` connects to a site. ``usual_s`` says how long its nodes usually take to change.
+all steps are possible. ``open`` connects to the system. ``usual_s`` says how long its nodes usually take to change.
 """
 
 from __future__ import annotations
@@ -36,9 +36,16 @@ CLIENT_ID = "load"
 
 @dataclass(frozen=True)
 class LoadTarget:
-    """A running system to measure: how to scale it, how to read its CPU usage and metrics, and its addresses.
+    """A running system to measure.
 
-    ``is_new`` is true when the load test started the chain. Without ``kafka``, lost updates cannot be detected.
+    Attributes:
+        scaler: Changes its numbers of nodes.
+        meter: Reads its CPU usage.
+        open_metrics: Yields the addresses of its nodes' metrics.
+        ledgers: The addresses of its ledgers.
+        kafka: How to reach its Kafka, or None. Without it, lost updates cannot be detected.
+        is_new: Whether the load test started the chain.
+        backstop: Turns its chain's backstop off and on.
     """
 
     scaler: Scaler
@@ -93,7 +100,11 @@ class OwnSystem:
         self._keep = keep
 
     def validate(self, steps: Sequence[LoadStep]) -> None:
-        """Check that the plan's settings work with every step. **Raises** UsageError."""
+        """Check that the plan's settings work with every step.
+
+        Raises:
+            UsageError: If they do not.
+        """
         for step in steps:
             resolve({**self._plan.given, **step.model_dump()}, purpose="system")
 
@@ -107,18 +118,20 @@ class OwnSystem:
         given = {**plan.given, "trainers": trainers, "validators": validators}
         if "max_regression" not in given and has_backstop(resolve(given, purpose="system").settings.params):
             given |= read_values({"max_regression": "0%"})
-        create_system(root, *resolve(given, purpose="system"), plan.ledgers)
-        keep = self._keep
+        settings, task = resolve(given, purpose="system")
+        create_system(root, settings, task, plan.ledgers)
+
+        keeps_directory = self._keep
         try:
             start_system(root, plan.ledgers, self._say)
-            yield build_local_site(root, self._say, plan.ready_timeout_s, is_new=True)
+            yield build_local_target(root, self._say, plan.ready_timeout_s, is_new=True)
         except FlobcError:
             self._say(f"The logs of this system's services are in {root / 'nodes'}.")
-            keep = True
+            keeps_directory = True
             raise
         finally:
             self._stop(root)
-            if not keep:
+            if not keeps_directory:
                 shutil.rmtree(root, ignore_errors=True)
 
     def _stop(self, root: Path) -> None:
@@ -135,7 +148,12 @@ class _ExistingSystem:
     _scaler: Scaler
 
     def validate(self, steps: Sequence[LoadStep]) -> None:
-        """Check that every step is possible. **Raises** UsageError, TransientError."""
+        """Check that every step is possible.
+
+        Raises:
+            UsageError: If one is not.
+            TransientError: If the system cannot be asked.
+        """
         for step in steps:
             self._scaler.validate_replicas("validator", step.validators)
             self._scaler.validate_replicas("trainer", step.trainers)
@@ -157,32 +175,42 @@ class RunningSystem(_ExistingSystem):
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
         """Open the system."""
-        yield build_local_site(self._root, self._say, self._plan.ready_timeout_s, is_new=False)
+        yield build_local_target(self._root, self._say, self._plan.ready_timeout_s, is_new=False)
 
 
-def build_local_site(root: Path, say: Say, timeout_s: float, *, is_new: bool) -> LoadTarget:
-    """Return the site for a local system."""
+def build_local_target(root: Path, say: Say, timeout_s: float, *, is_new: bool) -> LoadTarget:
+    """Return the means to measure the running system in ``root``."""
     plan = load_plan(root)
-    scaler = LocalScaler(root, say, timeout_s)
-    kafka = find_kafka(plan.kafka, CLIENT_ID)
-    open_metrics = partial(open_local_metrics, root)
-    backstop = LocalBackstop(root, timeout_s)
-    return LoadTarget(scaler, ProcessMeter(root), open_metrics, plan.ledgers, kafka, is_new, backstop)
+    return LoadTarget(
+        scaler=LocalScaler(root, say, timeout_s),
+        meter=ProcessMeter(root),
+        open_metrics=partial(open_local_metrics, root),
+        ledgers=plan.ledgers,
+        kafka=find_kafka(plan.kafka, CLIENT_ID),
+        is_new=is_new,
+        backstop=LocalBackstop(root, timeout_s),
+    )
 
 
 @contextmanager
 def open_local_metrics(root: Path, role: ScaledRole, count: int) -> Iterator[list[str]]:
     """``OpenMetrics`` for the system in ``root``."""
-    nodes = [node for node in load_plan(root).list_nodes() if node[0] == role][:count]
-    addresses = [address for node in nodes if (address := find_metrics(root, *node)) is not None]
-    yield addresses if len(addresses) == len(nodes) else []
+    indexes = [index for node_role, index in load_plan(root).list_nodes() if node_role == role]
+    addresses = [find_metrics(root, role, index) for index in indexes[:count]]
+    known = [address for address in addresses if address is not None]
+    yield known if len(known) == len(addresses) else []
 
 
 class RunningRelease(_ExistingSystem):
     """A Helm release. The load test scales its trainers and validators, and restores their original numbers afterwards.
 
-    All steps are measured on its one chain. Steps with another number of validators need ``helm``. ``ledger`` and
-    ``kafka`` are addresses that are reachable without port forwarding.
+    Args:
+        release: The release, on whose one chain all steps are measured.
+        plan: The load plan.
+        say: Gets the messages for the user.
+        ledger: Addresses of its ledgers that are reachable without port forwarding.
+        kafka: Such an address of its Kafka.
+        helm: Upgrades the release. Steps with another number of validators need it.
     """
 
     usual_s = USUAL_RELEASE_S
@@ -209,13 +237,18 @@ class RunningRelease(_ExistingSystem):
     def open(self) -> Iterator[LoadTarget]:
         """Connect to a ledger and the Kafka of the release."""
         release = self._release
-        with ExitStack() as closing:
-            ledger = self._ledger or closing.enter_context(release.forward_ledgers()).address
-            kafka = closing.enter_context(self.open_kafka())
-            meter = PodMeter(release.cluster, release.namespace, release.name)
-            ledgers = tuple(ledger.split(","))
-            backstop = ReleaseBackstop(self._scaler, self._helm)
-            yield LoadTarget(self._scaler, meter, self.open_metrics, ledgers, kafka, is_new=False, backstop=backstop)
+        with ExitStack() as stack:
+            ledger = self._ledger or stack.enter_context(release.forward_ledgers()).address
+            kafka = stack.enter_context(self.open_kafka())
+            yield LoadTarget(
+                scaler=self._scaler,
+                meter=PodMeter(release.cluster, release.namespace, release.name),
+                open_metrics=self.open_metrics,
+                ledgers=tuple(ledger.split(",")),
+                kafka=kafka,
+                is_new=False,
+                backstop=ReleaseBackstop(self._scaler, self._helm),
+            )
 
     @contextmanager
     def open_kafka(self) -> Iterator[KafkaSettings | None]:
@@ -232,8 +265,8 @@ class RunningRelease(_ExistingSystem):
     def open_metrics(self, role: ScaledRole, count: int) -> Iterator[list[str]]:
         """``OpenMetrics`` through the Kubernetes API."""
         pods = count // self._scaler.count_nodes_per_pod(role)
-        with ExitStack() as closing:
-            yield [closing.enter_context(self._release.forward_metrics(role, index)).address for index in range(pods)]
+        with ExitStack() as stack:
+            yield [stack.enter_context(self._release.forward_metrics(role, index)).address for index in range(pods)]
 
 
 Target = OwnSystem | RunningSystem | RunningRelease

@@ -149,16 +149,20 @@ class Timetable:
     def describe_time_left(self) -> str:
         """Return words such as ``about 7 minutes``, or ``at least 2 minutes`` while the length of rounds is unknown."""
         expected_s = [self._estimate_s(activity) for activity in self._pending.elements()]
-        return f"{'at least' if None in expected_s else 'about'} {show_minutes(sum(filter(None, expected_s)))}"
+        known_s = [seconds for seconds in expected_s if seconds is not None]
+        qualifier = "about" if len(known_s) == len(expected_s) else "at least"
+        return f"{qualifier} {show_minutes(sum(known_s))}"
 
     def finish(self) -> dict[str, float]:
         """End the current activity, and return the seconds of each part of the test that took place."""
         self._end()
-        by_part = {
-            part: [seconds for activity in activities for seconds in self._durations_s[activity]]
-            for part, activities in _PARTS.items()
-        }
-        return {part: sum(durations_s) for part, durations_s in by_part.items() if durations_s}
+
+        parts_s = {}
+        for part, activities in _PARTS.items():
+            durations_s = [seconds for activity in activities for seconds in self._durations_s[activity]]
+            if durations_s:
+                parts_s[part] = sum(durations_s)
+        return parts_s
 
     def _estimate_s(self, activity: Activity) -> float | None:
         durations_s = self._durations_s[activity]

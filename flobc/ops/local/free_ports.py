@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from flobc.host.cache_directory import get_cache
 
 _PORTS = (20_000, 32_000)
-_PROMISED_S = 120
+_RESERVED_S = 120
 """How long a port stays reserved. After this time, its server listens on it or has failed to start."""
 
 
@@ -26,47 +26,49 @@ def find_free_port(host: str = "127.0.0.1") -> int:
     It lies below the range of ephemeral ports. Otherwise a client that keeps reconnecting to a stopped server could be
     assigned the server's own port.
     """
-    with _promises() as promised:
+    with _reservations() as reserved:
         while True:
             port = random.randrange(*_PORTS)
-            if port in promised:
+            if port in reserved:
                 continue
             with contextlib.suppress(OSError), socket.socket() as probe:
                 probe.bind((host, port))
-                promised[port] = time.time()
+                reserved[port] = time.time()
                 return port
 
 
 @contextlib.contextmanager
-def _promises() -> Iterator[dict[int, float]]:
+def _reservations() -> Iterator[dict[int, float]]:
     """Context manager: yield the ports that were given out recently, with the times, from the shared file.
 
     If the file cannot be written, yield an empty dict.
     """
-    with contextlib.ExitStack() as closing:
+    with contextlib.ExitStack() as stack:
         try:
             path = get_cache() / "ports"
             path.parent.mkdir(parents=True, exist_ok=True)
-            file = closing.enter_context(path.open("a+b", buffering=0))
+            file = stack.enter_context(path.open("a+b", buffering=0))
             fcntl.flock(file, fcntl.LOCK_EX)
             file.seek(0)
-            promised = _read(file.read().decode(errors="replace"))
+            reserved = _read(file.read().decode(errors="replace"))
         except (OSError, RuntimeError):  # no home directory, a full disk, or a file system without locks
-            promised = {}
+            reserved = {}
             file = None
-        yield promised
+
+        yield reserved
+
         if file is not None:
             with contextlib.suppress(OSError):
                 file.truncate(0)
-                file.write("".join(f"{port} {given_s}\n" for port, given_s in promised.items()).encode())
+                file.write("".join(f"{port} {given_s}\n" for port, given_s in reserved.items()).encode())
 
 
 def _read(text: str) -> dict[int, float]:
     now_s = time.time()
-    promised = {}
+    reserved = {}
     for line in text.splitlines():
         with contextlib.suppress(ValueError):  # a crash may have truncated a line
             port, given_s = line.split()
-            if now_s - _PROMISED_S < float(given_s) <= now_s:
-                promised[int(port)] = float(given_s)
-    return promised
+            if now_s - _RESERVED_S < float(given_s) <= now_s:
+                reserved[int(port)] = float(given_s)
+    return reserved

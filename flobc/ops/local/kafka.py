@@ -51,7 +51,8 @@ def find_runner(directory: Path, port: int) -> Runner:
 
     The first call may download Kafka.
 
-    **Raises** UsageError when this machine has neither a Docker engine nor Java 17 and Maven.
+    Raises:
+        UsageError: If this machine has neither a Docker engine nor Java 17 and Maven.
     """
     if _is_docker_ready():
         return _build_docker_runner(directory, port)
@@ -73,7 +74,8 @@ def read_java_version() -> int:
 def fetch_jars() -> Path:
     """Return the folder with Kafka's jars. The first call downloads them with Maven (60 MB).
 
-    **Raises** UsageError when the download fails.
+    Raises:
+        UsageError: If the download fails.
     """
     cache = _get_cache()
     cache.parent.mkdir(parents=True, exist_ok=True)
@@ -92,8 +94,10 @@ def _fetch_jars_into(cache: Path) -> Path:
         except (OSError, subprocess.TimeoutExpired) as error:
             raise UsageError(f"Cannot download Kafka with Maven: {error}; check the network and try again.") from error
         if run.returncode:
-            first = next(iter((run.stdout + run.stderr).strip().splitlines()), f"exit status {run.returncode}")
+            lines = (run.stdout + run.stderr).strip().splitlines()
+            first = lines[0] if lines else f"exit status {run.returncode}"
             raise UsageError(f"Cannot download Kafka with Maven: {first}; check the network and try again.")
+
         Path(folder, "new").rename(cache)  # atomic, so an incomplete folder is never used
     return cache / "libs"
 
@@ -108,11 +112,12 @@ def _get_cache() -> Path:
 
 
 def _is_docker_ready() -> bool:
+    """Return whether a Docker engine answers and has Kafka's image. This pulls the image if it is missing."""
     if not shutil.which("docker") or not ask("docker", "info", "--format", "{{.ServerVersion}}").strip():
         return False
-    return bool(ask("docker", "image", "inspect", "--format", "{{.Id}}", _IMAGE).strip()) or bool(
-        ask("docker", "pull", "--quiet", _IMAGE, timeout_s=_FETCH_TIMEOUT_S).strip()
-    )
+    if ask("docker", "image", "inspect", "--format", "{{.Id}}", _IMAGE).strip():
+        return True
+    return bool(ask("docker", "pull", "--quiet", _IMAGE, timeout_s=_FETCH_TIMEOUT_S).strip())
 
 
 def _build_docker_runner(directory: Path, port: int) -> Runner:
@@ -156,17 +161,19 @@ log.cleaner.dedupe.buffer.size=4194304
 def start_kafka(
     directory: Path, port: int | None = None, more: Mapping[str, str] = NOTHING_MORE, format_options: Sequence[str] = ()
 ) -> LocalServer:
-    """Start a broker with its data in ``directory``, and wait until it serves clients at 127.0.0.1.
+    """Start a broker, and wait until it serves clients at 127.0.0.1.
 
-    - ``port``: the broker's port. The default is the last port that was used with this directory, or else a free one.
-    - ``more``: broker properties that override ``_PROPERTIES``. They may use the same placeholders.
-    - ``format_options``: arguments for Kafka's storage tool, which prepares a new directory.
+    The first start on a machine may download Kafka, which takes a minute.
 
-    A directory that was used before keeps its topics. The first start on a machine may download Kafka, which takes a
-    minute.
+    Args:
+        directory: Holds the broker's data. A directory that was used before keeps its topics.
+        port: The broker's port. The default is the last port that was used with this directory, or else a free one.
+        more: Broker properties that override ``_PROPERTIES``. They may use the same placeholders.
+        format_options: Arguments for Kafka's storage tool, which prepares a new directory.
 
-    **Raises** UsageError when Kafka cannot run here, when it already runs in this directory, or when the port is taken.
-    **Raises** FlobcError with the end of Kafka's log when Kafka does not start.
+    Raises:
+        UsageError: If Kafka cannot run here, already runs in this directory, or if the port is taken.
+        FlobcError: If Kafka does not start. The message has the end of its log.
     """
     directory = directory.absolute()
     directory.mkdir(parents=True, exist_ok=True)
@@ -174,12 +181,15 @@ def start_kafka(
     process = DetachedProcess("Kafka", directory / "pid", directory / "kafka.log")
     if process.pid is not None:
         raise UsageError(f"Kafka is already running on {directory} (process {process.pid}); stop it first.")
+
     old_port, controller_port = _read_ports(properties)
     port = port or old_port or find_free_port(_HOST)
     require_free_port("Kafka", _HOST, port, _PORT_TIMEOUT_S if port == old_port else 0)
     runner = find_runner(directory, port)
+
+    template = _PROPERTIES + "".join(f"{name}={value}\n" for name, value in more.items())
     properties.write_text(
-        (_PROPERTIES + "".join(f"{name}={value}\n" for name, value in more.items())).format(
+        template.format(
             host=_HOST,
             listen_host=runner.listen_host,
             port=port,
@@ -188,6 +198,7 @@ def start_kafka(
         )
     )
     _format_once(runner, directory, properties, format_options)
+
     server = LocalServer("Kafka", process.pid_file, process.log, f"{_HOST}:{port}", runner.container)
     server.start(runner.build_command("kafka.Kafka", str(properties)))
     try:

@@ -51,18 +51,26 @@ class Launch:
         return [sys.executable, "-P", "-m", self.program]
 
     def start_alone(self) -> None:
-        """Start the service in a new interpreter. **Raises** UsageError if it is already running."""
+        """Start the service in a new interpreter.
+
+        Raises:
+            UsageError: If it is already running.
+        """
         self.process.start(self.command, {**self.environment, **ONE_THREAD})
 
 
 def start_together(launches: Sequence[Launch], genesis: Genesis) -> None:
     """Start those services of a chain that do not run, in this order. Do not wait until they are ready.
 
-    A service also gets the modules of those before it. **Raises** FlobcError if one cannot be started.
+    A service also gets the modules of those before it.
+
+    Raises:
+        FlobcError: If one cannot be started.
     """
     stopped = [launch for launch in launches if launch.process.pid is None]
     if not stopped:
         return
+
     done = subprocess.run(
         [sys.executable, "-P", "-m", __name__],
         input=pickle.dumps((os.getpid(), stopped, genesis)),
@@ -85,14 +93,25 @@ def stop_processes(processes: Sequence[DetachedProcess]) -> list[str]:
 
 @collecting_rarely()
 def fork_services(parent: int, launches: Sequence[Launch], genesis: Genesis) -> Launch | None:
-    """Start the services as forks, while this process has this ``parent``. Each fork must ``become`` the result."""
+    """Load what the services share, and start each as a fork of this process.
+
+    Args:
+        parent: The process id of the command. No further service starts once it has ended.
+        launches: The services, in order.
+        genesis: Says which kernels and libraries they need.
+
+    Returns:
+        In each fork, the service that it must ``become``. In this process, None.
+    """
     warm_up_trainer(genesis)
     warm_up_validator(genesis)
     uses_torch = has_extra("torch") and guess_torch_use(genesis.task)
+
     for launch in launches:
         for module in _list_modules(launch.role, uses_torch=uses_torch):
             importlib.import_module(module)
         gc.freeze()  # a collection in a service would write to every object, and so copy the shared pages
+
         if os.getppid() != parent:  # the command was killed, and `flobc down` may have run since
             break
         if not can_fork():
@@ -122,5 +141,7 @@ def become(launch: Launch) -> None:
     runpy.run_module(launch.program, run_name="__main__", alter_sys=True)
 
 
-if __name__ == "__main__" and (own := fork_services(*pickle.load(sys.stdin.buffer))):
-    become(own)
+if __name__ == "__main__":
+    forked = fork_services(*pickle.load(sys.stdin.buffer))
+    if forked is not None:
+        become(forked)

@@ -24,24 +24,36 @@ from flobc.ports.topics import get_topic_names
 
 
 def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
-    """Make ``count`` validators run and be in force in the system in ``root``. Return when both is so.
+    """Change the number of validators, and return when that many run and are in force.
 
-    This signs with the keys of all validators in ``root``, so they must be a quorum.
+    This signs with the keys of all validators in the system's directory, so they must be a quorum.
 
-    **Raises** UsageError if they are not, FlobcError if a new validator does not start, and TransientError if no block
-    carries out the change within ``timeout_s``.
+    Args:
+        root: The system's directory.
+        count: The new number of validators.
+        timeout_s: The longest wait for a block that carries out the change.
+        say: Gets the messages about the progress.
+
+    Raises:
+        UsageError: If the keys are no quorum.
+        FlobcError: If a new validator does not start.
+        TransientError: If no block carries out the change in time.
     """
     genesis = load_genesis(root)
     identities = [ensure_key(root, "validator", index) for index in range(count)]
     wanted = {identity.public_key: name_by_number("validator", index) for index, identity in enumerate(identities)}
+    # New validators start first, because they must confirm the plan that adds them (CHAIN-15).
     _start_validators(root, count, say)
+
     system = load_plan(root)
     keys = [load_key_file(path) for path in sorted((root / "nodes").glob("validator-*/key"))]
-    log = KafkaTopic(KafkaSettings(system.kafka, "reconfigure"), get_topic_names(genesis)[0])
+    log_name, _ = get_topic_names(genesis)
+    log = KafkaTopic(KafkaSettings(system.kafka, "reconfigure"), log_name)
     with log, closing(LedgerClient(system.ledgers)) as ledger:
         while (plan := approve_validators(genesis, ledger, log, wanted, keys)) is not None:
             state = wait_for_plan(genesis, ledger, plan, timeout_s, say)
             say(f"Block {state.configured_at} has appointed {len(state.validators)} validators.")
+
     leaving = [get_process(root, "validator", index) for index in range(count, len(system.validators))]
     for process in leaving:
         say(f"{process.name} stops")
@@ -59,6 +71,7 @@ def _start_validators(root: Path, count: int, say: Say) -> None:
             addresses.append(address)
     system = dataclasses.replace(system, validators=tuple(addresses))
     save_plan(root, system)  # first, so that `flobc down` finds every process after an interruption
+
     settings = load_settings(root, load_genesis(root).params)
     stopped = [index for index in range(count) if get_process(root, "validator", index).pid is None]
     for index in stopped:

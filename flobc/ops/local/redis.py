@@ -21,8 +21,16 @@ _PASSWORD = "password.conf"
 _START_TIMEOUT_S = 30.0
 _PORT_TIMEOUT_S = 5.0
 _OPTIONS = (
-    *("--appendonly", "yes", "--appendfsync", "everysec", "--maxmemory-policy", "noeviction", "--save", ""),
-    *("--rdbcompression", "no"),  # models and digests do not get smaller
+    "--appendonly",
+    "yes",
+    "--appendfsync",
+    "everysec",
+    "--maxmemory-policy",
+    "noeviction",
+    "--save",
+    "",
+    "--rdbcompression",  # models and digests do not get smaller
+    "no",
 )
 """Data is stored only in the append-only file. With snapshots too, everything would be written twice."""
 _MISSING = (
@@ -32,17 +40,23 @@ _MISSING = (
 
 
 def start_redis(directory: Path, port: int | None = None, password: str | None = None) -> LocalServer:
-    """Start a server with its data in ``directory``, and return when it answers. Existing data is loaded.
+    """Start a server, and return when it answers.
 
-    Uses ``redis-server`` or ``valkey-server`` on the PATH, or else Docker with the image ``redis``. A ``password``
-    consists of letters and digits.
+    This uses ``redis-server`` or ``valkey-server`` on the PATH, or else Docker with the image ``redis``.
 
-    **Raises** UsageError when none is available, or when a server already runs in this directory. **Raises** FlobcError
-    with the end of the server's log when it does not start.
+    Args:
+        directory: Holds the server's data. Existing data is loaded.
+        port: The server's port; by default a free one.
+        password: Letters and digits that clients must give, if any.
+
+    Raises:
+        UsageError: If no Redis is available, or a server already runs in this directory.
+        FlobcError: If it does not start. The message has the end of its log.
     """
     program = shutil.which("redis-server") or shutil.which("valkey-server")
     if program is None and not ask("docker", "image", "inspect", DOCKER_IMAGE):
         raise UsageError(_MISSING)
+
     directory = directory.absolute()
     directory.mkdir(parents=True, exist_ok=True)
     port = port or find_free_port(_HOST)
@@ -50,13 +64,16 @@ def start_redis(directory: Path, port: int | None = None, password: str | None =
     server = LocalServer("Redis", directory / "pid", directory / "redis.log", f"{_HOST}:{port}", container)
     if server.pid is None:
         require_free_port("Redis", _HOST, port, _PORT_TIMEOUT_S)
+
     command = _build_docker_command(directory, port) if program is None else _build_command(program, directory, port)
     if password is not None:  # in a file, because other users can read a command line
         (directory / _PASSWORD).unlink(missing_ok=True)
         create_private_file(directory / _PASSWORD, "password", f"requirepass {password}\n")
         command += ["--include", f"{'/data' if program is None else directory}/{_PASSWORD}"]
+
     server.start(command)
-    with closing(RedisClient(replace(RedisSettings.from_url(server.address, "flobc"), password=password))) as client:
+    settings = replace(RedisSettings.from_url(server.address, "flobc"), password=password)
+    with closing(RedisClient(settings)) as client:
         server.wait_until(lambda: _is_ready(client, server), _START_TIMEOUT_S)
     return server
 
@@ -66,12 +83,10 @@ def _build_command(program: str, directory: Path, port: int) -> list[str]:
 
 
 def _build_docker_command(directory: Path, port: int) -> list[str]:
-    # Run as the current user, who then owns the data.
-    return [
-        *("docker", "run", "--rm", "--pull", "never", "--name", f"flobc-redis-{port}"),
-        *("--user", f"{os.getuid()}:{os.getgid()}", "--publish", f"{_HOST}:{port}:6379"),
-        *("--volume", f"{directory}:/data", DOCKER_IMAGE, "redis-server", *_OPTIONS),
-    ]
+    command = ["docker", "run", "--rm", "--pull", "never", "--name", f"flobc-redis-{port}"]
+    command += ["--user", f"{os.getuid()}:{os.getgid()}"]  # so that the current user owns the data
+    command += ["--publish", f"{_HOST}:{port}:6379", "--volume", f"{directory}:/data"]
+    return [*command, DOCKER_IMAGE, "redis-server", *_OPTIONS]
 
 
 def _is_ready(client: RedisClient, server: LocalServer) -> bool:

@@ -101,10 +101,19 @@ def create_system(
     names: GivenNames = NO_NAMES,
     slowdowns: Sequence[str] = (),
 ) -> None:
-    """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings.
+    """Write keys, genesis and first model of a new chain. Existing keys are kept.
 
-    ``ledgers`` is 0 if the services may run elsewhere, so that this machine may lack the data of a task with code.
-    ``slowdowns`` are only checked; ``start_system`` applies them.
+    Args:
+        root: The system's directory, which holds no chain yet.
+        settings: The chain's resolved parameters.
+        task: Its model and data.
+        ledgers: The number of ledgers. It is 0 if the services may run elsewhere, so that this machine may lack the
+            data of a task with code.
+        names: The founders' names, where the user gave them.
+        slowdowns: They are only checked here, so that a mistake leaves no chain behind. ``start_system`` applies them.
+
+    Raises:
+        UsageError: If the settings, an attack or a slowdown cannot be used.
     """
     validate_room_for_system(root)
     admission = settings.params.admission
@@ -135,6 +144,7 @@ def create_system(
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
     prepared = prepare_chain(settings, task, (trainers, validators), shards, names)
+
     save_sites(root, () if shards is None else list_sites(prepared, shards))
     if shards is not None and (sizes := shards.count_examples()) is not None:
         write_atomically(root / SHARDS_FILE, [json.dumps(sizes).encode()])
@@ -147,7 +157,11 @@ def create_system(
 
 
 def ensure_key(root: Path, role: str, index: int) -> Identity:
-    """Return a node's key; create it if it does not exist. **Raises** UsageError when it cannot be read."""
+    """Return a node's key; create it if it does not exist.
+
+    Raises:
+        UsageError: If its file cannot be read.
+    """
     path = root / "nodes" / f"{role}-{index}" / "key"
     path.parent.mkdir(parents=True, exist_ok=True)
     return load_key_file(path) if path.exists() else create_key_file(path)
@@ -166,17 +180,32 @@ def start_system(
     rounds: int | None = None,
     slowdowns: Sequence[str] = (),
 ) -> SystemPlan:
-    """Start all processes that do not run yet, and return when every service is ready.
+    """Start all processes of a system that do not run yet, and return when every service is ready.
 
-    ``ledgers``, ``trainers_per_process``, ``keep_updates``, ``keep_blocks`` and ``slowdowns`` apply to the first start
-    only. ``rounds`` is the height at which training ends. If it changes, the services that know it restart.
-    ``explorer`` adds or removes the explorer; None changes nothing.
+    Args:
+        root: The directory that ``create_system`` wrote.
+        ledgers: The number of ledgers; only for the first start.
+        say: Gets the messages about the progress.
+        trainers_per_process: How many trainers share a process; only for the first start.
+        explorer: Adds or removes the explorer. None changes nothing.
+        traces: Whether services write traces from now on.
+        keep_updates: Whether Kafka keeps all updates; only for the first start.
+        keep_blocks: How many of the newest blocks are kept, or 0 for all; only for the first start.
+        rounds: The height at which training ends, or 0 for no end. If it changes, the services that know it
+            restart. None changes nothing.
+        slowdowns: The slow trainers, as ``FACTOR@SHARE``; only for the first start.
 
-    **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
+    Returns:
+        The system's services and their addresses.
+
+    Raises:
+        UsageError: If Kafka or Redis is not available here, or a slowdown is invalid.
+        FlobcError: If a service does not start. The message names it.
     """
     require_startable(root)
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
+
     if not is_system_directory(root):
         # A stored plan with a wrong slowdown could never start. ``create_system`` has not seen the slowdowns if the
         # genesis comes from an earlier command, such as `flobc ops genesis`.
@@ -186,12 +215,14 @@ def start_system(
             plan, keeps_updates=keep_updates, keep_blocks=keep_blocks, slowdowns=tuple(slowdowns)
         )
         save_plan(root, plan)
+
     plan = load_plan(root)
     say("Kafka ...")
     kafka = ensure_server(get_server(root, "kafka"), lambda port: start_kafka(root / "kafka", port).address, plan.kafka)
     say("Redis ...")
     redis = ensure_server(get_server(root, "redis"), lambda port: start_redis(root / "redis", port).address, plan.redis)
     plan = dataclasses.replace(plan, kafka=kafka, redis=redis)
+
     if explorer and not plan.explorer:
         plan = dataclasses.replace(plan, explorer=f"{HOST}:{find_free_port(HOST)}")
     if explorer is False and plan.explorer:
@@ -201,12 +232,11 @@ def start_system(
         plan = dataclasses.replace(plan, traces=True)
     if rounds not in (None, plan.rounds):
         plan = dataclasses.replace(plan, rounds=rounds)
-        stop_processes([get_process(root, *node) for node in plan.list_nodes() if node[0] != "ledger"])
+        stop_processes([get_process(root, role, index) for role, index in plan.list_nodes() if role != "ledger"])
     save_plan(root, plan)
-    say(
-        f"{show_count(len(plan.ledgers), 'ledger')}, {show_count(len(plan.validators), 'validator')}, "
-        f"{show_count(plan.trainers, 'trainer')} ..."
-    )
+
+    counts = {"ledger": len(plan.ledgers), "validator": len(plan.validators), "trainer": plan.trainers}
+    say(f"{', '.join(show_count(count, role) for role, count in counts.items())} ...")
     start_nodes(root, settings, plan, plan.list_nodes())
     _wait_until_ready(root, plan)
     return plan
@@ -219,7 +249,11 @@ def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes:
 
 
 def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> None:
-    """Start one service, but do not wait until it is ready. **Raises** UsageError when it is already running."""
+    """Start one service, but do not wait until it is ready.
+
+    Raises:
+        UsageError: If it is already running.
+    """
     _build_launch(root, settings, plan, role, index).start_alone()
 
 
@@ -227,13 +261,17 @@ def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role
     require_startable(root)
     program = f"flobc_{role}"
     environment = _build_environment(root, settings, plan, role, index)
-    if role == "trainer" and (
-        variables := _build_experiment_variables(root, settings, plan, plan.list_trainers(index))
-    ):
-        program = EXPERIMENTAL_TRAINER
-        environment |= variables
-    elif role == "explorer" and (experiment := find_annotations(root).experiment):
-        environment["FLOBC_EXPERIMENT"] = json.dumps(experiment)
+
+    if role == "trainer":
+        variables = _build_experiment_variables(root, settings, plan, plan.list_trainers(index))
+        if variables:
+            program = EXPERIMENTAL_TRAINER
+            environment |= variables
+    elif role == "explorer":
+        experiment = find_annotations(root).experiment
+        if experiment:
+            environment["FLOBC_EXPERIMENT"] = json.dumps(experiment)
+
     return Launch(get_process(root, role, index), role, program, environment)
 
 
@@ -260,6 +298,7 @@ def stop_system(root: Path, say: Say) -> list[str]:
         keep_checkpoint(root, plan)
     if is_served(root):
         keep_best(root, plan.ledgers)
+
     nodes = [get_process(root, role, index) for role, index in reversed(plan.list_nodes())]
     say(f"{len(nodes)} services ...")
     return stop_processes(nodes) + stop_servers(root)
@@ -292,20 +331,35 @@ def stop_servers(root: Path) -> list[str]:
     return stop_processes([get_server(root, name) for name in ("redis", "kafka")])
 
 
-def _draw_plan(ledgers: int, settings: ResolvedSettings, together: int) -> SystemPlan:
-    addresses: dict[str, None] = {}
+def _draw_plan(ledgers: int, settings: ResolvedSettings, trainers_per_process: int) -> SystemPlan:
+    """Return a plan in which each server, ledger and validator has its own free port."""
+    addresses: list[str] = []
     while len(addresses) < 2 + ledgers + settings.validators:
-        addresses[f"{HOST}:{find_free_port(HOST)}"] = None
+        address = f"{HOST}:{find_free_port(HOST)}"
+        if address not in addresses:
+            addresses.append(address)
+
     kafka, redis, *services = addresses
-    return SystemPlan(kafka, redis, tuple(services[:ledgers]), tuple(services[ledgers:]), settings.trainers, together)
+    return SystemPlan(
+        kafka=kafka,
+        redis=redis,
+        ledgers=tuple(services[:ledgers]),
+        validators=tuple(services[ledgers:]),
+        trainers=settings.trainers,
+        trainers_per_process=trainers_per_process,
+    )
 
 
 def ensure_server(process: DetachedProcess, start: Callable[[int], str], address: str) -> str:
     """Start a system's own Kafka or Redis unless it is running, and return its address.
 
-    If another program listens at ``address``, ``start`` fails.
+    Args:
+        process: The server's process.
+        start: Starts it on a port, and returns its address. It fails if another program listens there.
+        address: The server's address in the system's plan.
 
-    **Raises** any exception of ``start``, and FlobcError when the server runs but does not listen in time.
+    Raises:
+        FlobcError: If the server runs, but does not listen in time. The errors of ``start`` pass through too.
     """
     host, _, port = address.rpartition(":")
     if process.pid is None:
@@ -318,56 +372,88 @@ def ensure_server(process: DetachedProcess, start: Callable[[int], str], address
 def _build_environment(
     root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int
 ) -> dict[str, str]:
+    """Return the variables that configure one service."""
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
     if (root / "kafka").is_dir():  # the system's own broker, whose files are read by their names without a prefix
         environment["KAFKA_TOPIC_PREFIX"] = ""
+    if plan.traces and role != "explorer":
+        environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")
+
     # The user who starts a system runs its task and its rules. The variable adds those of later plans.
     rules = [rule.source for rule in list_plugin_rules(settings.params)]
     environment["ALLOW_RULES"] = ",".join([*rules, os.environ.get(ALLOW_VARIABLE, "")]).strip(",")
-    validators = f"{FILE_PREFIX}{root / VALIDATORS}"
-    if role == "explorer":
-        environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}
-        environment["ROUNDS"] = str(plan.rounds)
-        if (root / SITE_NODES).exists():
-            environment["SITES"] = str(root / SITE_NODES)
-    elif role == "ledger":
-        environment |= {"REDIS": plan.redis, "VALIDATORS": validators, "LISTEN": plan.ledgers[index]}
-        environment["KEEP_BLOCKS"] = str(plan.keep_blocks)
+
     if role in LEARNERS:
-        count = settings.trainers if role == "trainer" else settings.validators
-        environment |= {"KEY": str(node / "key"), "INDEX": str(index), "SHARDS": str(count)}
-        environment |= {"PARTITION": settings.partition, "SEED": str(settings.seed)}
-        environment |= {"KEEP_UPDATES": str(plan.keeps_updates), "ROUNDS": str(plan.rounds)}
-        environment["METRICS"] = os.environ.get("FLOBC_METRICS", f"{HOST}:0")  # load tests read them
-        if settings.data_directory is not None:
-            environment["DATA_SETS"] = str(settings.data_directory)
-    if role == "validator":
+        environment |= _build_learner_variables(node, settings, plan, index)
+    if role == "trainer":
+        environment |= _build_trainer_variables(root, settings, plan, index)
+    elif role == "validator":
         environment |= {
+            "SHARDS": str(settings.validators),
+            "REUSE_SHARDS": str(index >= settings.validators),
+            "VALIDATOR_PARTITION": settings.validator_partition,
             "LISTEN": plan.validators[index],
-            "VALIDATORS": validators,
+            "VALIDATORS": f"{FILE_PREFIX}{root / VALIDATORS}",
             "INITIAL_MODEL": str(root / "initial"),
         }
-        environment["VALIDATOR_PARTITION"] = settings.validator_partition
-        environment["REUSE_SHARDS"] = str(index >= settings.validators)
-    if role == "trainer":
-        environment["LEDGERS"] = ",".join(plan.ledgers)
-        environment["DP_EPSILON"] = str(settings.dp_epsilon)
-        if index * plan.trainers_per_process >= settings.trainers:
-            # All shards belong to genesis members, so a trainer that joins later reuses a member's shard.
-            environment["REUSE_SHARDS"] = "true"
-        if (root / INVITATION).is_file():
-            environment["INVITATION"] = str(root / INVITATION)
-        if plan.trainers_per_process > 1:
-            environment["KEY"] = str(root / "nodes" / f"trainer-{INDEX}" / "key")
-            environment["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
-    if plan.traces and role != "explorer":
-        environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")
+    elif role == "ledger":
+        environment |= {
+            "REDIS": plan.redis,
+            "LISTEN": plan.ledgers[index],
+            "VALIDATORS": f"{FILE_PREFIX}{root / VALIDATORS}",
+            "KEEP_BLOCKS": str(plan.keep_blocks),
+        }
+    elif role == "explorer":
+        environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer, "ROUNDS": str(plan.rounds)}
+        if (root / SITE_NODES).exists():
+            environment["SITES"] = str(root / SITE_NODES)
+
     return {f"FLOBC_{name}": value for name, value in environment.items()}
 
 
+def _build_learner_variables(node: Path, settings: ResolvedSettings, plan: SystemPlan, index: int) -> dict[str, str]:
+    """Return the variables that trainers and validators have in common. ``node`` is the service's directory."""
+    variables = {
+        "KEY": str(node / "key"),
+        "INDEX": str(index),
+        "PARTITION": settings.partition,
+        "SEED": str(settings.seed),
+        "KEEP_UPDATES": str(plan.keeps_updates),
+        "ROUNDS": str(plan.rounds),
+        "METRICS": os.environ.get("FLOBC_METRICS", f"{HOST}:0"),  # load tests read them
+    }
+    if settings.data_directory is not None:
+        variables["DATA_SETS"] = str(settings.data_directory)
+    return variables
+
+
+def _build_trainer_variables(root: Path, settings: ResolvedSettings, plan: SystemPlan, index: int) -> dict[str, str]:
+    """Return the further variables of the trainer process with this index."""
+    variables = {
+        "SHARDS": str(settings.trainers),
+        "LEDGERS": ",".join(plan.ledgers),
+        "DP_EPSILON": str(settings.dp_epsilon),
+    }
+
+    if index * plan.trainers_per_process >= settings.trainers:
+        # All shards belong to genesis members, so a trainer that joins later reuses a member's shard.
+        variables["REUSE_SHARDS"] = "true"
+    if (root / INVITATION).is_file():
+        variables["INVITATION"] = str(root / INVITATION)
+
+    if plan.trainers_per_process > 1:
+        variables["KEY"] = str(root / "nodes" / f"trainer-{INDEX}" / "key")
+        variables["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
+    return variables
+
+
 def wait_until_serving(root: Path, role: str, index: int, address: str) -> None:
-    """Wait until a validator or ledger serves. **Raises** FlobcError if it ends, or stays idle without serving."""
+    """Wait until a validator or ledger serves.
+
+    Raises:
+        FlobcError: If it ends, or stays idle without serving.
+    """
     get_process(root, role, index).wait_until(functools.partial(is_serving, address), START_S, while_busy=True)
 
 

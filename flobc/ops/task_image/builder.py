@@ -39,7 +39,18 @@ _NAME = re.compile(rf"(?P<repository>(?:[\w.-]+(?::\d+)?/)?{_NAME_PART}(?:/{_NAM
 
 @dataclass(frozen=True)
 class Recipe:
-    """What to build. ``name`` is the image's name; without a tag, the image's id becomes the tag."""
+    """What to build.
+
+    Attributes:
+        folder: Holds the task and its requirements.
+        name: The image's name. Without a tag, the image's id becomes the tag.
+        trainer_image: FLoBC's image of the trainer, on which the new one is built.
+        validator_image: FLoBC's image of the validator.
+        task: The task's name within the folder; by default ``task.py`` or the Flower app.
+        data: One party's data for the trials. It is not copied into the image.
+        include: Patterns of further files to copy, relative to the folder.
+        push: Whether to push the image to the registry in its name.
+    """
 
     folder: Path
     name: str
@@ -64,31 +75,37 @@ class TaskImage:
 def build_task_image(recipe: Recipe, say: Say) -> TaskImage:
     """Build and try the image, and push it if the recipe says so.
 
-    **Raises** UsageError if the recipe, the requirements or the task are wrong, or if there is no Docker engine.
-    **Raises** TransientError if the push fails.
+    Raises:
+        UsageError: If the recipe, the requirements or the task are wrong, or if there is no Docker engine.
+        TransientError: If the push fails.
     """
     repository, tag = _split_name(recipe.name)
     task, code = find_code(recipe.folder, recipe.task)
     if recipe.data is not None and not recipe.data.is_dir():
         raise UsageError(f"There is no folder {recipe.data}; give --data-dir with the data of one party.")
     files = list_files(recipe.folder, code, recipe.include, recipe.data)
+
     with tempfile.TemporaryDirectory(prefix="flobc-image-") as temporary, ExitStack() as stack:
         context = Path(temporary, "context")
         write_context(context, recipe.folder, code, files)
+
         _require_docker()
         trainer = stack.enter_context(_pin_base(recipe.trainer_image))
         validator = stack.enter_context(_pin_base(recipe.validator_image))
         recipe = replace(recipe, trainer_image=trainer, validator_image=validator)
+
         say("Installing the requirements ...")
         packages = _build(recipe, context, "packages")
         say(f"Trying {task}, and downloading its weights ...")
         weights_bytes = _download_weights(recipe, context, packages, task)
         image = _build(recipe, context, "task")
+
     say("Trying the image without a network, and measuring its memory ...")
     advice = "It worked with a network, so it downloads something other than Hugging Face or torch.hub weights"
     measured = _run_trial(recipe, image, task, ["--network", "none"], f"{advice}; add that file with --include.")
     if measured.code != code.compute_digest().hex():
         raise UsageError(f"The code in {recipe.folder} changed during the build; repeat the command.")
+
     reference = f"{repository}:{tag or image.removeprefix('sha256:')[:12]}"
     _require(_run_docker("tag", image, reference), f"Docker cannot name the image {reference}")
     if recipe.push:
@@ -122,6 +139,7 @@ def _pin_base(base: str) -> Iterator[str]:
         if "/" not in base:
             raise UsageError(f"Docker does not have FLoBC's image {base}. {advice}")
         _require(_run_docker("pull", "--quiet", base), f"Docker cannot pull FLoBC's image {base}", advice)
+
     pinned = f"localhost/flobc-base:{uuid.uuid4().hex[:12]}"
     _require(_run_docker("tag", base, pinned), f"Docker cannot use FLoBC's image {base}")
     try:
@@ -137,6 +155,7 @@ def _build(recipe: Recipe, context: Path, target: str) -> str:
     id_file = context.parent / "image-id"
     options = ["--target", target, "--iidfile", str(id_file), *(f"--build-arg={each}" for each in arguments)]
     done = _run_docker("build", *options, str(context))
+
     refusal = _PIP_REFUSAL.search(done.stdout + done.stderr)  # Docker's own last line does not repeat it
     if done.returncode and refusal:
         raise UsageError(f"pip cannot install the task's requirements ({refusal[1].rstrip('.')}); correct them.")
@@ -151,6 +170,7 @@ def _download_weights(recipe: Recipe, context: Path, image: str, task: str) -> i
     options += [f"--env={name}" for name in os.environ if _HUB_SETTING.fullmatch(name)]
     advice = "The image holds only Python files and those of --include, and data only comes from --data-dir."
     _run_trial(recipe, image, task, options, advice)
+
     # Data sets may be private. Locks and logs differ in each build, so Docker could not reuse the layer.
     for entry in weights.glob("huggingface/*"):
         if entry.is_dir() and entry.name.startswith(("datasets--", ".locks")):
@@ -160,15 +180,21 @@ def _download_weights(recipe: Recipe, context: Path, image: str, task: str) -> i
 
 
 def _run_trial(recipe: Recipe, image: str, task: str, options: Sequence[str], advice: str) -> Measurement:
+    """Run ``trial.py`` in a container with these further Docker ``options``. ``advice`` follows its error."""
     name = f"flobc-trial-{uuid.uuid4().hex[:12]}"
     as_in_pod = ["--read-only", "--tmpfs", "/tmp:exec", "--cap-drop", "ALL", "--env", "OMP_NUM_THREADS=1"]
-    user = ["--user", f"{os.getuid()}:{os.getgid()}"]  # who can read the data and delete the downloads
-    data = [] if recipe.data is None else ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
-    program = ["--entrypoint", "python", image, "-m", _TRIAL, task, *([_DATA] if data else [])]
+    user = ["--user", f"{os.getuid()}:{os.getgid()}"]  # this user can read the data and delete the downloads
+    program = ["--entrypoint", "python", image, "-m", _TRIAL, task]
+    data = []
+    if recipe.data is not None:
+        data = ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
+        program.append(_DATA)
+
     try:
         done = _run_docker("run", "--name", name, *as_in_pod, *user, *data, *options, *program)
     finally:
         _run_docker("rm", "--force", name)  # also after Ctrl-C, which ends only Docker's client
+
     if done.returncode == _KILLED:
         raise UsageError(f"The task {task} was killed, probably for lack of memory; give Docker more.")
     if done.returncode and f"'{_TRIAL}'" in done.stderr:

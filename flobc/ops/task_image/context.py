@@ -28,7 +28,8 @@ _SERVICE_EXTRAS = ("", "data", "services", "torch", "tracing")
 def find_code(folder: Path, task: str | None) -> tuple[str, Code]:
     """Return the name and the code of the task in a folder. By default, this is ``task.py`` or the Flower app.
 
-    **Raises** UsageError if the folder does not contain the task.
+    Raises:
+        UsageError: If the folder does not contain the task.
     """
     if not folder.is_dir():
         raise UsageError(f"There is no folder {folder}; give the folder with the task and its requirements.")
@@ -36,6 +37,7 @@ def find_code(folder: Path, task: str | None) -> tuple[str, Code]:
         # Flower's templates have a task.py too, but inside their package.
         is_flower = (folder / PROJECT).is_file() and b"[tool.flwr" in (folder / PROJECT).read_bytes()
         task = "flower:." if is_flower else "task.py"
+
     code = find_task_code(task, folder)
     is_absolute = task.removeprefix("flower:").removeprefix("script:").startswith(("/", "~"))
     if code is None or is_absolute or not code.folder.resolve().is_relative_to(folder.resolve()):
@@ -51,12 +53,9 @@ def list_requirements(code: Code) -> list[str]:
 
     The image contains FLoBC already, so a line such as ``flobc[huggingface]`` stands only for that extra's packages.
 
-    **Raises** UsageError for a requirement that names a local file.
+    Raises:
+        UsageError: If a requirement names a local file, or an extra that FLoBC does not have.
     """
-    own: dict[str, list[str]] = {}
-    for line in metadata.requires("flobc") or ():
-        match = _EXTRA.fullmatch(line)
-        own.setdefault(match["extra"] if match else "", []).append(match["requirement"].strip() if match else line)
     lines = []
     extras = list(_SERVICE_EXTRAS)
     for line in code.requirements:
@@ -69,25 +68,49 @@ def list_requirements(code: Code) -> list[str]:
             extras += (match["extras"] or "").replace(",", " ").split()
         else:
             lines.append(line)
+
+    own = _read_own_requirements()
     for extra in extras:
         if extra not in own:
             raise UsageError(f"FLoBC has no extra {extra!r}{suggest(extra, own)} Correct the task's requirements.")
+
     if any("--hash" in line for line in lines):  # pip then refuses lines without a hash
         return lines
     return list(dict.fromkeys([*lines, *_expand(extras, own)]))
 
 
+def _read_own_requirements() -> dict[str, list[str]]:
+    """Return FLoBC's requirements by extra. The empty name has those that it always requires."""
+    by_extra: dict[str, list[str]] = {}
+    for line in metadata.requires("flobc") or ():
+        if match := _EXTRA.fullmatch(line):
+            by_extra.setdefault(match["extra"], []).append(match["requirement"].strip())
+        else:
+            by_extra.setdefault("", []).append(line)
+    return by_extra
+
+
 def _expand(extras: Sequence[str], own: Mapping[str, Sequence[str]]) -> Iterator[str]:
     """Yield the requirements of extras, with those of the extras that they include."""
-    for line in (line for extra in extras for line in own[extra]):
-        match = _OWN_REQUIREMENT.match(line)
-        yield from _expand(match["extras"].split(","), own) if match else [line]
+    for extra in extras:
+        for line in own[extra]:
+            if match := _OWN_REQUIREMENT.match(line):
+                yield from _expand(match["extras"].split(","), own)
+            else:
+                yield line
 
 
 def list_files(folder: Path, code: Code, patterns: Sequence[str], data: Path | None) -> list[Path]:
-    """Return the files for the image, relative to the folder: all code, and the files that match ``patterns``.
+    """Return the files for the image, relative to the folder.
 
-    **Raises** UsageError if a pattern matches nothing, or a file in ``data``.
+    Args:
+        folder: The task's folder. All Python files in it are taken.
+        code: The files that the task imports.
+        patterns: The values of ``--include``.
+        data: The folder with private data, from which nothing may be taken.
+
+    Raises:
+        UsageError: If a pattern matches nothing, or a file in ``data``.
     """
     files = {*code.files, *_walk(folder, data)}
     for pattern in patterns:
@@ -122,17 +145,24 @@ def _is_environment(folder: Path) -> bool:
 
 
 def write_context(context: Path, folder: Path, code: Code, files: Sequence[Path]) -> None:
-    """Write Docker's build context, with an empty folder for the weights. **Raises** UsageError."""
+    """Write Docker's build context, with an empty folder for the weights.
+
+    Raises:
+        UsageError: If the task's requirements are invalid.
+    """
     (context / "weights").mkdir(parents=True)
     shutil.copyfile(Path(__file__).with_name("Dockerfile"), context / "Dockerfile")
     (context / "requirements.txt").write_text("".join(f"{line}\n" for line in list_requirements(code)), "utf-8")
     for file in files:
         (context / "task" / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(folder / file, context / "task" / file)
+
     # The digest of a task or a rule covers the requirements beside it. One file stands for all that it includes.
-    for inner in {parent for file in files if file.suffix == ".py" or file.name == PROJECT for parent in file.parents}:
+    code_files = [file for file in files if file.suffix == ".py" or file.name == PROJECT]
+    for inner in {parent for file in code_files for parent in file.parents}:
         if lines := read_requirements(folder / inner):
             (context / "task" / inner / "requirements.txt").write_text("".join(f"{line}\n" for line in lines), "utf-8")
+
     make_readable(context)
 
 

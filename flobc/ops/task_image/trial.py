@@ -38,8 +38,16 @@ _SERVICES = ("flobc_trainer.service", "flobc_validator.service", "flobc_validato
 class Measurement:
     """What a task needs with one party's data. The memory numbers are peaks of the process's resident memory.
 
-    ``parameters`` counts the values that updates contain, and ``frozen`` the others. ``code`` is the digest in hex.
-    ``codec`` is the task's default for ``--codec``.
+    Attributes:
+        code: The digest of the task's code, in hexadecimal.
+        parameters: The number of values that updates contain.
+        frozen: The number of the model's other values.
+        services_bytes: The memory after importing the services.
+        genesis_bytes: The memory after creating a genesis.
+        training_bytes: The memory after scoring and training.
+        tmp_bytes: The size of the temporary folder at the end.
+        training_s: How long one round of training took.
+        codec: The task's default for ``--codec``.
     """
 
     code: str
@@ -54,21 +62,24 @@ class Measurement:
 
 
 def measure_task(name: str, data: Path | None) -> Measurement:
-    """Create a genesis, score the first model, and train it for one round. **Raises** what the task raises.
+    """Create a genesis, score the first model, and train it for one round. The task's errors pass through.
 
     The steps run in the order of their usual need for memory, because the peak of a process never falls.
     """
     for service in _SERVICES:  # fails if the task's packages broke a service
         importlib.import_module(service)
     services_bytes = get_max_memory()
+
     settings, task = resolve({"task": name, "data_dir": data}, purpose="system")
     genesis, first = build_genesis(settings, task, (), ())
     genesis_bytes = _measure_peak(task)
+
     everything = ShardAssignment(0, 1, "iid", settings.seed, data)
     task.evaluate(first, load_validation_shard(task, everything, 1))
     (shard,) = load_training_shards(task, everything, 1)
     start_s = time.monotonic()
     task.train(first, shard, task.default_settings, settings.seed)
+
     return Measurement(
         code=genesis.code.hex(),
         codec=settings.params.codec,

@@ -30,24 +30,30 @@ _BLOCKS_BYTES = 192 * MIB
 
 
 def build_values(task: str, image: str, measured: Measurement, trainers: int) -> dict[str, Any]:
-    """Return the values for a chain with up to ``trainers`` trainers and the default codec.
+    """Return the Helm values for a task's image, with the default codec. No volume is smaller than its default.
 
-    No volume is smaller than its default.
+    Args:
+        task: The task's name in the image.
+        image: The image's reference.
+        measured: What the task needed in its trial.
+        trainers: The largest number of trainers, whose updates a validator must hold.
     """
     model_bytes = 4 * measured.parameters
-    params = choose_codec(
-        replace(ChainParams(), codec=measured.codec), measured.parameters, is_sgd=False
-    )  # the larger updates
+    params = replace(ChainParams(), codec=measured.codec)
+    params = choose_codec(params, measured.parameters, is_sgd=False)  # assume the larger updates
     update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
     steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
+
     tmp = _show(max(2 * measured.tmp_bytes, GIB))
     # The genesis Job's /tmp is memory, and holds the first model.
     genesis_tmp_bytes = max(2 * (measured.tmp_bytes + model_bytes), 256 * MIB)
+
     # The Job and a validator are two processes each, of which only one loads the task.
     genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
     # A validator trains too (JOINT-3).
     validator_bytes = measured.services_bytes + measured.training_bytes + 11 * model_bytes + trainers * update_bytes
     redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + steps_bytes), GIB)
+
     return {
         "image": {"references": {"trainer": image, "validator": image}},
         "chain": {"task": task},

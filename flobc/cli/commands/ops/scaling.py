@@ -159,7 +159,7 @@ def load_test(
     """
     require_extras("operator")
     from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
-    from flobc.ops.load_test.report import describe, describe_finding  # noqa: PLC0415
+    from flobc.ops.load_test.report import describe_finding, describe_results  # noqa: PLC0415
     from flobc.ops.load_test.runner import run_load  # noqa: PLC0415 - optional packages
     from flobc.ops.load_test.timetable import describe_time_spent  # noqa: PLC0415
 
@@ -174,7 +174,8 @@ def load_test(
         run.results.conclusion,
         describe_time_spent(run.parts_s),
     ]
-    console.answer(describe(plan, system.name, run.results) | {"time_spent_s": run.parts_s}, "\n".join(lines))
+    data = describe_results(plan, system.name, run.results) | {"time_spent_s": run.parts_s}
+    console.answer(data, "\n".join(lines))
 
 
 @contextmanager
