@@ -1,9 +1,7 @@
-"""The program ``flobc``. The first Ctrl-C stops the program gracefully, ====
-the second at once.
+"""The program ``flobc``. The first Ctrl-C stops the program gracefully, the second at once.
 
 The exit codes are:
 
-====
 ====  ===========================================================================
 code  meaning
 ====  ===========================================================================

@@ -1,4 +1,4 @@
-"""Mistakes that a person makes with a run: told in one sentence, before anything is built on them."""
+"""Mistakes that a person makes with a run: reported in one sentence, before anything is built on them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ def snapshot(root: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in root.rglob("*") if path.is_file() and path.name != "lock"}
 
 
-def test_invalid_damaged_model_is_found_before_the_run_goes_on(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_damaged_model_is_found_before_the_run_continues(
+    root: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     newest = max((root / "models").iterdir(), key=lambda path: path.stat().st_mtime_ns)
     data = bytearray(newest.read_bytes())
     data[-1] ^= 1
@@ -32,7 +34,7 @@ def test_invalid_damaged_model_is_found_before_the_run_goes_on(root: Path, capsy
     assert snapshot(root) == before
 
 
-def test_invalid_cut_log_is_found_before_the_run_goes_on(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_cut_log_is_found_before_the_run_continues(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     log = root / "log"
     log.write_bytes(log.read_bytes()[: log.stat().st_size // 3])
     before = snapshot(root)
@@ -50,8 +52,8 @@ def test_invalid_fewer_rounds_than_blocks(root: Path, capsys: pytest.CaptureFixt
 
 def test_a_run_that_diverges_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Exit code 4: the chain stopped."""
-    learning = ["--task", "synthetic", "--learning-rate", "1e30", "--optimizer", "sgd"]
-    command = ["run", "--dir", str(tmp_path / "run"), "--rounds", "2", "--trainers", "2", "--quiet", *learning]
+    diverging = ["--task", "synthetic", "--learning-rate", "1e30", "--optimizer", "sgd"]
+    command = ["run", "--dir", str(tmp_path / "run"), "--rounds", "2", "--trainers", "2", "--quiet", *diverging]
     assert main(command) == 4
     assert "lower the learning rate" in capsys.readouterr().err
 
@@ -59,7 +61,7 @@ def test_a_run_that_diverges_says_so(tmp_path: Path, capsys: pytest.CaptureFixtu
 def test_invalid_task_leaves_no_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """What was asked for was wrong from the first example on: the mended command may use the same name."""
+    """What was asked for was wrong from the first example on: the corrected command may use the same name."""
     (tmp_path / "misfit.py").write_text(
         "from torch import nn\n"
         "from flobc.learning.tasks import get_task\n"

@@ -1,4 +1,4 @@
-"""The program as a person meets it: runs that are stopped, extended, looked at, exported and verified.
+"""The program as a person meets it: runs that are stopped, extended, inspected, exported and verified.
 
 What signals and pipes do is tested on processes; the rest calls the program in this one, as loading torch
 takes longer than the runs.
@@ -32,7 +32,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture(scope="module")
 def straight(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    """The JSON of a run that nobody disturbed."""
+    """The JSON of an undisturbed run."""
     root = tmp_path_factory.mktemp("straight") / "run"
     done = subprocess.run(
         [*PROGRAM, "run", *OPTIONS, "--dir", str(root), "--json"], capture_output=True, text=True, check=True
@@ -116,18 +116,18 @@ def test_a_run_says_how_it_ended(straight: dict[str, Any]) -> None:
         pytest.param(signal.SIGKILL, -9, id="SIGKILL"),
     ],
 )
-def test_a_stopped_run_goes_on_to_the_same_head(
+def test_a_stopped_run_continues_to_the_same_head(
     number: signal.Signals, code: int, straight: dict[str, Any], call: Call, tmp_path: Path
 ) -> None:
     root = tmp_path / "run"
-    actual, said = signalled(["run", *OPTIONS, "--dir", str(root)], number, "round 1/")
+    actual, err = signalled(["run", *OPTIONS, "--dir", str(root)], number, "round 1/")
     assert actual == code
     if code > 0:
-        assert f"continue with: flobc run --dir {root}" in said
+        assert f"continue with: flobc run --dir {root}" in err
     done = call("run", *OPTIONS, "--dir", str(root), "--json")
     assert done.code == 0, done.err
     data = done.data
-    assert "Traceback" not in said + done.err
+    assert "Traceback" not in err + done.err
     for key in ("height", "head", "test_accuracy", "accuracy_by_height", "accepted", "trust", "verified"):
         assert data[key] == straight[key], key
 
@@ -142,7 +142,7 @@ def test_a_run_in_which_nothing_was_learnt_says_what_to_try(call: Call, tmp_path
         assert ("No update was accepted" in done.err and "--learning-rate" in done.err) is is_warned
 
 
-def test_looking_at_a_finished_run(straight: dict[str, Any], call: Call) -> None:
+def test_a_finished_run_is_shown_and_verified(straight: dict[str, Any], call: Call) -> None:
     root = straight["directory"]
     status = call("status", root, "--json").data
     assert status["height"] == ROUNDS
@@ -213,7 +213,7 @@ def test_a_finished_run_is_extended_or_left_alone(call: Call, tmp_path: Path) ->
     assert json.loads(anew.out)["height"] == 1
 
 
-def test_runs_without_a_directory_are_numbered_and_the_newest_is_looked_at(call: Call) -> None:
+def test_runs_without_a_directory_are_numbered_and_the_newest_is_the_default(call: Call) -> None:
     options = ["--task", "synthetic:examples=200", "--trainers", "2", "--validators", "1", "--rounds", "1", "--json"]
     made = [Path(call("run", *options).data["directory"]) for _ in range(2)]
     assert [path.name for path in made] == ["synthetic-examples-200-1", "synthetic-examples-200-2"]

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 PROGRAM = [sys.executable, "-m", "flobc.cli.main"]
 TASK = "tests.support.paced_task:task"
-"""Slow enough that somebody who looks on sees it learn, and without torch."""
+"""Slow enough that a viewer sees it learn, and without torch."""
 ROUNDS, MORE = 2_000, 2
 OPTIONS = ["--task", TASK, "--trainers", "3", "--rounds", str(ROUNDS), "--seed", "4"]
 PAGES = ["--web", "--web-port", "0"]
@@ -52,7 +52,7 @@ def is_served(address: str) -> bool:
 
 
 def read_until(source: Any, word: str) -> str:
-    """What somebody at the terminal sees up to a word."""
+    """What the terminal shows up to a word."""
     seen = b""
     until_s = time.monotonic() + PATIENCE_S
     while word.encode() not in seen:
@@ -78,7 +78,7 @@ def at_a_terminal(arguments: list[str]) -> Iterator[tuple[subprocess.Popen[str],
 
 
 def test_pages_are_live_and_the_chain_is_the_same(tmp_path: Path) -> None:
-    """A run that is looked at, stopped, and goes on before a terminal; its pages stay there until Ctrl-C.
+    """A run that is viewed, stopped, and resumed at a terminal; its pages stay there until Ctrl-C.
 
     The same rounds without pages lead to the same head.
     """
@@ -89,9 +89,9 @@ def test_pages_are_live_and_the_chain_is_the_same(tmp_path: Path) -> None:
         address = ADDRESS.findall(process.stderr.readline())[0]
         seen = read_block(address)
         process.send_signal(signal.SIGINT)
-        _, said = process.communicate(timeout=PATIENCE_S)
+        _, err = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 130
-    assert "Traceback" not in said
+    assert "Traceback" not in err
     assert not is_served(address)
 
     rounds = str(load_height(root) + MORE)

@@ -16,7 +16,7 @@ from flobc.protocol.messages import UpdateChunk, encode_record
 from tests.support.kube_api import NAMESPACE, RELEASE, serving_api
 from tests.support.slow_link import kafka_behind
 from tests.support.waiting import PATIENCE_S
-from tests.unit.ops.load_test.test_delivery_check import build_book, build_chain
+from tests.unit.ops.load_test.test_delivery_check import build_chain, build_decision_log
 
 pytestmark = [pytest.mark.integration, pytest.mark.soak]
 
@@ -48,6 +48,6 @@ def test_a_lost_update_is_found_through_the_kubernetes_api(tmp_path: Path) -> No
                     for record in (header, UpdateChunk(header.update_id, 0, (), bytes(900_000))):
                         writer.append(header.trainer, encode_record(record)).result(PATIENCE_S)
                 delivery.catch_up(PATIENCE_S)
-                statuses = delivery.count_statuses(build_book(chain))
+                statuses = delivery.count_statuses(build_decision_log(chain))
 
     assert statuses == {DeliveryStatus.DECIDED: 1, DeliveryStatus.LOST: 1}

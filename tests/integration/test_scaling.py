@@ -1,4 +1,4 @@
-"""Scaling a whole system on real servers, and load tests of such systems: measured, interrupted, gone on with."""
+"""Scaling a whole system on real servers, and load tests of such systems: measured, interrupted, resumed."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def list_running(system: WholeSystem) -> list[str]:
 
 
 def wait_for_trainers(system: WholeSystem, count: int, capsys: pytest.CaptureFixture[str]) -> None:
-    """Wait for a block that decides an update of so many trainers."""
+    """Wait for a block that decides an update of this many trainers."""
 
     def read_newest() -> dict[str, Any]:
         height = system.read_height()
@@ -70,9 +70,9 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
     operator = tmp_path / "operator"
     assert main(["ops", "member", "keygen", str(operator), "--quiet"]) == 0
     admission = ["--admission", "invite", "--operator", load_key_file(operator).public_key.hex()]
-    assert (
-        main(["ops", "genesis", "--dir", str(root), *OPTIONS, "--round-timeout", "3600s", *admission, "--quiet"]) == 0
-    )
+    options = [*OPTIONS, "--round-timeout", "3600s", *admission, "--quiet"]
+    assert main(["ops", "genesis", "--dir", str(root), *options]) == 0
+
     system = WholeSystem(root, options=(), ledgers=1)
     with running(system, system.up):
         wait_for_trainers(system, 2, capsys)
@@ -82,16 +82,20 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
         assert main(["status", str(root), "--json"]) == 0
         notices = json.loads(capsys.readouterr().out)["notices"]
         assert [row["cause"] for row in notices if row["kind"] == "absent"] == ["stopped"]
+
         assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 2
         assert "flobc ops member invite" in capsys.readouterr().err
+
         invitation = ["--genesis", str(root), "--key", str(operator), "--until-height", "9999"]
         assert main(["ops", "member", "invite", *invitation, "--out", str(root / INVITATION), "--quiet"]) == 0
         assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 0
         assert list_running(system) == ["trainer-0", "trainer-1", "trainer-2"]
         wait_for_trainers(system, 3, capsys)
+
         system.restart()  # knows of the third
         assert load_plan(root).trainers == 3
         assert main(["verify", str(root), "--full", "--quiet"]) == 0
+
         system.down()
         capsys.readouterr()
         assert main(["ops", "scale", "--trainers", "2", "--dir", str(root), "--quiet"]) == 2
@@ -99,7 +103,7 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
         assert list_running(system) == []
 
 
-def test_a_load_test_and_its_going_on(
+def test_a_load_test_measures_and_resumes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Up and down on one chain; no update is lost or counted twice (ROUND-12); what is measured stays."""
@@ -110,12 +114,14 @@ def test_a_load_test_and_its_going_on(
     require_redis()
     count_system()
     monkeypatch.setattr("flobc.ops.local.system.start_together", warm_launcher.start_together)
+
     assert main(command) == 0
     data = json.loads(capsys.readouterr().out)
     assert [point["ratio"] for point in data["points"]] == ["1:1", "2:2"]
     assert data["conclusion"].startswith("At 2:2, ")
     assert data["comparable"]
     assert data["time_spent_s"]["measurements"] > 0
+
     lines = (out / MEASUREMENTS).read_text().splitlines()
     members = [re.findall(r"chain (\w+), with (\d) trainers? and (\d) ", line)[0] for line in lines]
     assert members == [(members[0][0], count, count) for count in "2211"]
@@ -130,6 +136,7 @@ def test_a_load_test_and_its_going_on(
         assert line["settings"].startswith("task synthetic")
         assert "sync bsp" in line["settings"]
     assert fit_costs(load_measurements(out), math.inf).training_s > 0
+
     (out / MEASUREMENTS).write_text("\n".join([lines[0], *lines[2:], ""]))
     assert main(command) == 0
     again = (out / MEASUREMENTS).read_text().splitlines()
@@ -150,6 +157,7 @@ def test_an_interrupted_load_test_leaves_a_system_as_it_was(tmp_path: Path) -> N
         system.wait_for_blocks(1)
         max_regression_ppm = read_max_regression(system)
         assert max_regression_ppm > 0
+
         command = [sys.executable, "-m", "flobc.cli.main", "ops", "load-test", str(plan), "--out", str(out)]
         run = subprocess.Popen(
             [*command, "--dir", str(system.root)],
@@ -159,15 +167,16 @@ def test_an_interrupted_load_test_leaves_a_system_as_it_was(tmp_path: Path) -> N
             text=True,
         )
         assert run.stderr is not None
-        said = []
+        messages = []
         for line in run.stderr:
-            said.append(line)
+            messages.append(line)
             if "measuring" in line:
                 assert list_running(system) == ["trainer-0"]
                 assert read_max_regression(system) == 0
                 run.send_signal(signal.SIGINT)
-        assert run.wait(PATIENCE_S) == 130, said
-        assert "Restoring 2 trainers ...\n" in said
+
+        assert run.wait(PATIENCE_S) == 130, messages
+        assert "Restoring 2 trainers ...\n" in messages
         assert list_running(system) == ["trainer-0", "trainer-1"]
         assert read_max_regression(system) == max_regression_ppm
         system.wait_for_blocks(1)

@@ -1,4 +1,4 @@
-"""A whole system whose parts are killed, frozen and wiped: the chain goes on and holds.
+"""A whole system whose parts are killed, frozen and wiped: the chain continues and verifies.
 
 Each test leaves the system running. What a fault costs is printed (``pytest -s -k system``), not asserted.
 """
@@ -20,7 +20,7 @@ from flobc.errors import TransientError
 from tests.support.system import TASK, TRAINERS, WholeSystem, running, whole_system
 
 MOVING_BLOCKS = 3
-"""So many more blocks show that the chain has not merely finished what was under way."""
+"""This many more blocks show that the chain has not merely finished what was under way."""
 TRAINER_NAMES = tuple(f"trainer-{index}" for index in range(TRAINERS))
 
 
@@ -43,7 +43,7 @@ def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(tm
 
 
 @pytest.mark.slow
-def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
+def test_a_system_is_ready_when_up_returns_and_continues_where_down_left_it(
     system: WholeSystem, capsys: pytest.CaptureFixture[str]
 ) -> None:
     place = str(system.root)
@@ -126,7 +126,7 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("name", ["trainer-0", "validator-1", "ledger-0"])
-def test_the_chain_goes_on_without_a_killed_service_and_it_catches_up(system: WholeSystem, name: str) -> None:
+def test_the_chain_continues_without_a_killed_service_and_it_catches_up(system: WholeSystem, name: str) -> None:
     system.kill_in_a_round(name)
     system.report_recovery(f"{name} killed, next blocks without it", system.wait_for_blocks(MOVING_BLOCKS))
     height = system.read_height()
@@ -186,7 +186,7 @@ def test_the_chain_survives_the_death_of_kafka(system: WholeSystem) -> None:
     system.wait_for_blocks(2 * MOVING_BLOCKS)
     system.report_recovery("kafka killed and started again", time.monotonic() - start_s)
     after = system.list_processes()
-    assert {**before, "kafka": None} == {**after, "kafka": None}, "somebody had to be started again"
+    assert {**before, "kafka": None} == {**after, "kafka": None}, "a service had to restart"
     height = system.read_height()
     for name in before.keys() - {"kafka", "redis"}:
         system.wait_for_progress(name, height)

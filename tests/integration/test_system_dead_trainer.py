@@ -45,22 +45,26 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
         median_s = statistics.median(list(read_rounds(system).values())[-BASELINE_ROUNDS:])
         killed_in = kill_in_a_round(system, median_s)
         system.wait_for_height(killed_in + BLOCKS_AFTER, LONG_S)
+
         rounds_s = read_rounds(system)
         blocks = read_blocks_from(system, killed_in, killed_in + BLOCKS_AFTER)
         names = set(system.list_names("trainer")) - {VICTIM}
         survivors = {system.load_identity(name).public_key for name in names}
+
         system.restart()
         system.wait_for_progress(VICTIM, system.read_height())
         system.check()
+
     print(f"\n{scheme}: the median round takes {median_s:.2f} s, the period is {ROUND_TIMEOUT_S} s")
     for block in blocks:
         added_s = rounds_s[block.height] - median_s
         print(f"{scheme}: block {block.height}: {block.header.closing.name.lower()}, {added_s:+.2f} s")
+
     delayed = [block.height for block in blocks if block.header.closing is Closing.DEADLINE]
     if scheme == "bap":
         assert not delayed, "a bap round waited for a deadline although the majority was there"
         return
-    assert delayed, "nobody was missed: the kill came too late to be seen"
+    assert delayed, "no trainer was missed: the kill came too late to be seen"
     assert len(delayed) == 1
     steps = {block.header.step for block in blocks if block.height in delayed}
     assert steps == {1 if scheme == "bsp" else 2}

@@ -20,10 +20,15 @@ LONGEST_DEATH_S = 2.0
 BLOCKS_BETWEEN_KILLS = 2
 LONG_S = 300.0
 MANY_UPDATES = 1_000
-"""For so many, the chain never rests. Otherwise it rests a few rounds after a kill, until the victims are back."""
+"""For this many, the chain never rests. Otherwise it rests a few rounds after a kill, until the victims are back."""
 OPTIONS = (
-    *("--task", "tests.support.paced_task:quick", "--validators", "4", "--round-timeout", "2s", "--sync", "bap"),
-    *("--majority-ratio", "60%", "--max-staleness", "6", "--max-updates-per-round", "1"),
+    "--task=tests.support.paced_task:quick",
+    "--validators=4",
+    "--round-timeout=2s",
+    "--sync=bap",
+    "--majority-ratio=60%",
+    "--max-staleness=6",
+    "--max-updates-per-round=1",
 )
 
 
@@ -51,6 +56,7 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
             system.wait_for_agreement()
             deliveries = read_deliveries(system)
         system.check()
+
     statuses = judge_all(deliveries)
     assert set(kills) == {"trainer", "validator", "ledger"}
     print(f"\nkilled: {dict(sorted(kills.items()))}")
@@ -60,6 +66,7 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
         + ", ".join(f"{n} {status.name.lower()}" for status, n in statuses.items())
     )
     print("decided: " + ", ".join(f"{count} {reason}" for reason, count in deliveries.count_reasons().items()))
+
     require_exactly_once(deliveries)
     assert sum(statuses.values()) >= updates
     assert statuses[DeliveryStatus.VANISHED] == 0
@@ -67,9 +74,9 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
 
 
 def kill_until(system: WholeSystem, updates: int, deaths: int, max_at_once: int, rng: random.Random) -> Counter[str]:
-    """Kill again and again until so many updates are acknowledged; return how often which role died.
+    """Kill again and again until this many updates are acknowledged; return how often which role died.
 
-    At most so many trainers at a time, and one of the others: of four validators one may be missing.
+    At most this many trainers at a time, and one of the others: of four validators one may be missing.
     """
     kills: Counter[str] = Counter()
     trainers = system.list_names("trainer")

@@ -20,8 +20,12 @@ from tests.support.system import WholeSystem, whole_system
 BLOCKS = int(os.environ.get("FLOBC_SOAK_BLOCKS", "10000"))
 KEPT = BLOCKS // 10
 OPTIONS = (
-    *("--task", "tests.support.paced_task:quick", "--trainers", "4", "--validators", "4"),
-    *("--round-timeout", "1s", "--forget-updates", "--keep-blocks", str(KEPT)),
+    "--task=tests.support.paced_task:quick",
+    "--trainers=4",
+    "--validators=4",
+    "--round-timeout=1s",
+    "--forget-updates",
+    f"--keep-blocks={KEPT}",
 )
 SAMPLES = 40
 FILLED = 0.25
@@ -47,22 +51,26 @@ def test_disks_and_memory_are_flat_after_their_bounds(tmp_path: Path) -> None:
         start_s = time.monotonic()
         for number in range(1, SAMPLES + 1):
             system.wait_for_height(number * BLOCKS // SAMPLES, timeout_s=3600)
-            rows.append({"height": system.read_height(), "seconds": round(time.monotonic() - start_s)} | look(system))
+            rows.append(
+                {"height": system.read_height(), "seconds": round(time.monotonic() - start_s)} | measure_stores(system)
+            )
             write_table(rows)
             assert main(["chain", "archive", str(system.root), "--out", place, "--quiet"]) == 0
+
         assert main(["doctor", "--dir", str(system.root)]) == 0
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
             assert main(["verify", place, str(system.root)]) == 0
+
     second = rows[int(FILLED * SAMPLES) : SAMPLES // 2]
     last = rows[-SAMPLES // 4 :]
     for name in rows[-1].keys() - {"height", "seconds"}:
         kind = "memory" if name.startswith("memory") else "disk"
         before, after = (max(row[name] for row in part) for part in (second, last))
-        assert after <= max(SLACK[kind] * before, SMALLEST_BYTES[kind]), f"{name} went on growing"
+        assert after <= max(SLACK[kind] * before, SMALLEST_BYTES[kind]), f"{name} kept growing"
 
 
-def look(system: WholeSystem) -> dict[str, float]:
+def measure_stores(system: WholeSystem) -> dict[str, float]:
     """Bytes in every store and in every process."""
     actual: dict[str, float] = {name: measure(system, pattern) for name, pattern in PLACES.items()}
     with system.open_redis() as redis:
@@ -75,7 +83,7 @@ def look(system: WholeSystem) -> dict[str, float]:
 
 
 def measure(system: WholeSystem, pattern: str) -> int:
-    """Bytes on disk of the files that are there now; some go while one looks."""
+    """Bytes on disk of the files that are there now; some are deleted meanwhile."""
     total = 0
     for path in system.root.glob(pattern):
         try:

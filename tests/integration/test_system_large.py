@@ -24,8 +24,11 @@ KEY_BYTES = 32
 MANY_RECORDS = 20
 """An update of 22 MB cannot be in fewer."""
 OPTIONS = (
-    *("--task", f"synthetic:parameters={PARAMETERS}", "--trainers", str(TRAINERS), "--validators", "4"),
-    *("--codec", "int16", "--round-timeout", "120s"),
+    f"--task=synthetic:parameters={PARAMETERS}",
+    f"--trainers={TRAINERS}",
+    "--validators=4",
+    "--codec=int16",
+    "--round-timeout=120s",
 )
 
 
@@ -36,6 +39,7 @@ def test_eleven_million_parameters_pass_a_broker_of_stock_limits(tmp_path: Path)
         properties = (system.root / "kafka" / "server.properties").read_text()
         assert "max.bytes" not in properties, "the broker's limits are not the stock ones"
         assert load_genesis(system.root).model.size >= PARAMETERS
+
         start_s = time.monotonic()
         rounds_s = [system.wait_for_height(height, LONG_S) for height in range(1, BLOCKS + 1)]
         total_s = time.monotonic() - start_s
@@ -43,6 +47,7 @@ def test_eleven_million_parameters_pass_a_broker_of_stock_limits(tmp_path: Path)
         report = system.check()
         assert report.height >= BLOCKS
         sizes = measure_records(system)
+
     seconds = ", ".join(f"{each:.1f}" for each in rounds_s)
     print(f"\nseconds for each of {BLOCKS} blocks after ready: {seconds} ({total_s:.1f} in all)")
     print("peak MiB: " + ", ".join(f"{name} {kib / 1024:.0f}" for name, kib in peak_kib.items()))

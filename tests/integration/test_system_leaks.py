@@ -19,8 +19,11 @@ MAX_DESCRIPTORS_A_ROUND = 1 / 50
 SERVICES = ("trainer", "validator", "ledger")
 """Redis holds the chain itself, and Kafka's heap goes up and down within its bound; they are printed only."""
 OPTIONS = (
-    *("--task", "tests.support.paced_task:quick", "--trainers", "3", "--validators", "4", "--round-timeout", "5s"),
-    *("--sync", "ssp"),
+    "--task=tests.support.paced_task:quick",
+    "--trainers=3",
+    "--validators=4",
+    "--round-timeout=5s",
+    "--sync=ssp",
 )
 
 
@@ -30,7 +33,7 @@ def test_memory_and_open_files_are_flat_over_two_hundred_rounds(tmp_path: Path) 
         system.wait_for_height(WARM_UP, LONG_S)
         before = system.list_processes()
         courses = watch(system, WARM_UP + ROUNDS)
-        assert system.list_processes() == before, "a process ended: its figures are not one course"
+        assert system.list_processes() == before, "a process ended: its samples are not one series"
     print_table(courses)
     growing = [
         name

@@ -75,6 +75,7 @@ def test_services_use_the_tutorials_attack_and_rule(
         file.write(f"import runpy\nGATE = {round_gate.__file__!r}\n{WITH_STATES}")
     [line] = re.findall(r"(?m)^flobc up --dir system (.*)$", PAGE)
     options = [*shlex.split(line), "--rounds", "3", *(f"--{kind}=mine:{kind}" for kind in OTHER_KINDS)]
+
     with whole_system(folder / "system", options, ledgers=1, kafka=kafka_address) as system:
         system.wait_for_height(1, 400)
         system.kill("validator-0")
@@ -82,6 +83,7 @@ def test_services_use_the_tutorials_attack_and_rule(
         system.restart()
         system.kill("validator-1")  # the quorum now needs the one that has missed the last states
         system.wait_for_height(3, 400)
+
         [attacker] = find_annotations(system.root).attacks
         with closing(open_chain(system.root)) as reader:
             block = reader.block(1)
@@ -89,6 +91,7 @@ def test_services_use_the_tutorials_attack_and_rule(
         assert block.header.rule.startswith("mine:around_median#")
         norms = {header.trainer: header.norm for header in block.body.headers}
         assert norms.pop(attacker) > 10 * max(norms.values())
+
         verify = " ".join(["flobc verify system --full", *(f"--allow-rule mine:{kind}" for kind in OTHER_KINDS)])
         assert "3 recomputed" in execute(f"{verify} --allow-rule mine:around_median", folder).output
         with pytest.raises(RuntimeError, match=r"exit code 2:\n.*--allow-rule mine:around_median"):

@@ -100,20 +100,24 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     system.wait_for_blocks(2)
     waiting = ask(capsys, "ops", "reconfigure", "status", ledger)
     assert (sum(map(bool, waiting["approvals"].values())), waiting["scheduled_plan"]) == (2, None)
+
     height = ask(capsys, *approve(2, "--yes", "--wait"))["in_force_after_block"]
     system.wait_for_height(height + 2)
     assert main(["up", "--dir", str(root), "--aggregator", "weighted_mean"]) == 2
     ask(capsys, "up", "--dir", root, "--aggregator", "median", "--learning-rate", "0.03")
     assert ask(capsys, "ops", "reconfigure", "status", ledger)["training"]["learning_rate"] == 0.03
+
     best = ask(capsys, "model", "export", ledger, "--height", "best", "--out", tmp_path / "best.safetensors")
     with closing(open_chain(root)) as reader:
         assert reader.read_kept_best().height >= best["height"] > 0
+
     assert main(approve(3, "--yes")) == 2
     assert "propose it again" in capsys.readouterr().err
     after = read_blocks(system)[height:]
     assert not any(item.trainer.hex() == trainer for block in after for item in block.body.decisions)
     assert len(after[-1].header.optimizer.moments) in (0, 2)
     system.wait_until("the trainer's report", lambda: bool(read_health_issues(root / "nodes" / "trainer-1")))
+
     back = ["--add-trainer", trainer, "--aggregator", "weighted_mean", "--server-optimizer", "momentum"]
     ask(capsys, "ops", "reconfigure", "propose", root, *back, "--out", tmp_path / "back")
     ask(capsys, "ops", "reconfigure", "approve", tmp_path / "back", "--dir", root, "--yes", "--wait")
@@ -186,6 +190,7 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     ask(capsys, "chain", "archive", system.root, "--out", archive)
     system.wait_for_blocks(3)
     services = {name: pid for name, pid in system.list_processes().items() if name != "kafka"}
+
     system.kill_in_a_round("kafka")
     certified = [block.header for block in read_blocks(system)]
     shutil.rmtree(system.root / "kafka" / "data")
@@ -193,13 +198,16 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     print(f"recovery: {system.wait_for_height(len(certified) + 3):.0f} s")
     assert {name: pid for name, pid in system.list_processes().items() if name != "kafka"} == services
     assert [block.header for block in read_blocks(system)[: len(certified)]] == certified
+
     report = ask(capsys, "verify", system.root)
     assert report["first"] == 1
     assert len(certified) - 1 <= report["log_lost"][-1] <= len(certified) + 1
+
     ask(capsys, "chain", "archive", system.root, "--out", archive)
     archived = ask(capsys, "verify", archive)
     assert archived["height"] > len(certified)
     assert 1 not in archived["log_lost"]
+
     ask(capsys, "chain", "export", system.root, "--out", tmp_path / "chain.zip")
     assert ask(capsys, "verify", tmp_path / "chain.zip")["log_lost"] == report["log_lost"]
 
@@ -210,10 +218,12 @@ def test_the_browser_verifies_blocks_across_changes(system: WholeSystem) -> None
     system.wait_for_blocks(1)
     head = read_blocks(system)[-1].header
     scale_validators(system, VALIDATORS)
+
     with open_browser() as browser, open_page(browser, f"http://{system.plan.explorer}") as (page, complaints):
         for height in (head.configured_at, head.height):
             page.goto(f"/blocks/{height}")
             expect(page.locator("#checks.good")).to_contain_text("Verified in your browser", timeout=60_000)
+
         for path in (
             "/",
             "/validators",
@@ -224,6 +234,7 @@ def test_the_browser_verifies_blocks_across_changes(system: WholeSystem) -> None
             answer = page.goto(path)
             assert answer is not None
             assert answer.ok, path
+
         page.get_by_role("button", name="Verify").click()
         expect(page.locator("#progress")).to_contain_text("Valid.", timeout=120_000)
         assert not complaints

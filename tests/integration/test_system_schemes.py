@@ -1,4 +1,4 @@
-"""Ten rounds on real servers under each scheme: one head for everybody, verified, exported and replayed."""
+"""Ten rounds on real servers under each scheme: one head at all nodes, verified, exported and replayed."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ ROUND_S = 120.0
     ],
 )
 def test_ten_rounds_end_with_one_head(task: str, scheme: str, tmp_path: Path, kafka_address: str) -> None:
-    """CHAIN-10, ROUND-15, ROUND-16: whoever reads the log has the same chain, as processes or in one."""
+    """CHAIN-10, ROUND-15, ROUND-16: every reader of the log has the same chain, as processes or in one."""
     run_rounds(tmp_path, ("--task", task, "--sync", scheme, *MEMBERS), kafka_address)
 
 

@@ -24,7 +24,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", [0, 1])
-def test_the_chain_goes_on_and_holds_after_every_fault_of_a_long_row(system: WholeSystem, seed: int) -> None:
+def test_the_chain_continues_and_verifies_after_each_of_many_faults(system: WholeSystem, seed: int) -> None:
     rng = random.Random(seed)
     system.wait_for_blocks(MOVING_BLOCKS)
     for number in range(1, FAULTS + 1):
@@ -50,7 +50,7 @@ def freeze(system: WholeSystem, name: str, rng: random.Random) -> None:
 
 
 def wipe(system: WholeSystem, name: str, rng: random.Random) -> None:
-    """The name is not needed: only Redis can be wiped without anybody having to notice."""
+    """The name is not needed: only Redis can be wiped without a restart."""
     del name, rng
     with system.open_redis() as redis:
         redis.call("FLUSHALL")

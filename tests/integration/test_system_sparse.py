@@ -25,8 +25,12 @@ from tests.support.system_logs import read_heads_by_height
 pytestmark = pytest.mark.slow
 
 OPTIONS = (
-    *("--task", TASK, "--trainers", "3", "--validators", "4", "--round-timeout", f"{ROUND_TIMEOUT_S}s"),
-    *("--codec", "sparse:density=0.25", "--participation", "60%"),
+    f"--task={TASK}",
+    "--trainers=3",
+    "--validators=4",
+    f"--round-timeout={ROUND_TIMEOUT_S}s",
+    "--codec=sparse:density=0.25",
+    "--participation=60%",
 )
 MOVING_BLOCKS = 3
 
@@ -76,7 +80,7 @@ def test_a_rebuilt_ledger_lacks_the_state_of_the_optimizer(system: WholeSystem, 
 
 
 def test_kills_during_rounds_lose_no_residual_and_fork_nothing(system: WholeSystem) -> None:
-    """AGG-15, AGG-52: trainers and validators go on with their residuals, and every step is recomputed."""
+    """AGG-15, AGG-52: trainers and validators continue with their residuals, and every step is recomputed."""
     for names in (("trainer-0", "validator-1"), ("ledger-0", "trainer-1"), system.list_names("validator", "trainer")):
         system.kill_in_a_round(*names)
         system.restart()

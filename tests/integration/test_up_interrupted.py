@@ -1,4 +1,4 @@
-"""``flobc up`` stopped by Ctrl-C while its servers start: ``down`` finds what was started, and ``up`` goes on."""
+"""``flobc up`` stopped by Ctrl-C while its servers start: ``down`` finds what was started, and ``up`` continues."""
 
 from __future__ import annotations
 

@@ -10,7 +10,11 @@ from flobc.config.parameters import PARAMETERS
 
 
 def parse(words: Sequence[str]) -> dict[str, Any]:
-    """The values of a command's arguments and options. **Raises** UsageError with what the user would be told."""
+    """The values of a command's arguments and options.
+
+    Raises:
+        UsageError: With the message that the user would get.
+    """
     context = click.Context(program, info_name="flobc")
     command: click.Command | None = program
     rest = list(words)

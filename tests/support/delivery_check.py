@@ -18,7 +18,7 @@ from tests.support.system_logs import read_acknowledged, read_seen_blocks
 from tests.support.topics import read_whole
 
 WHOLE_ROUNDS = 3
-"""An update that was there for so many whole rounds in which it was admissible was in time."""
+"""An update that was there for this many whole rounds in which it was admissible was in time."""
 
 
 class DeliveryStatus(enum.Enum):
@@ -98,11 +98,13 @@ def read_deliveries(system: WholeSystem) -> Deliveries:
                 deliveries.decisions[decision.update].append((block.height, decision))
     finally:
         reader.close()  # type: ignore[attr-defined]
+
     with system.open_topics() as (_, updates):
         _read_updates(updates, deliveries)
     for name in system.list_names("trainer"):
         trainer = load_key_file(system.root / "nodes" / name / "key").public_key
         deliveries.acknowledged[trainer] = read_acknowledged(system.get_process(name).log)
+
     first: dict[int, float] = {}
     for name in system.list_names("validator", "ledger"):
         for block in read_seen_blocks(system.get_process(name).log):

@@ -48,7 +48,9 @@ POLL_S = 0.2
 RECEIVING_S = 1.0
 """Time for validators to read an update from Kafka. Until they have stored it, tests cannot see it."""
 TASK = "tests.support.paced_task:task"
-TRAINERS, VALIDATORS, LEDGERS = 2, 4, 2
+TRAINERS = 2
+VALIDATORS = 4
+LEDGERS = 2
 ROUND_TIMEOUT_S = 2
 OPTIONS = (
     "--task",
@@ -84,7 +86,8 @@ class WholeSystem:
         self.root = root
         self._shared_kafka = kafka
         self._explorer = explorer
-        self._options, self._ledgers = options, ledgers
+        self._options = options
+        self._ledgers = ledgers
         self._gate = RoundGate(root)
         self._gate.allow(1)
         self._checked = 0
@@ -108,7 +111,9 @@ class WholeSystem:
             self.up_like_a_user()
 
     def up_like_a_user(self) -> None:
-        options = [*self._options, "--ledgers", str(self._ledgers), *([] if self._explorer else ["--no-explorer"])]
+        options = [*self._options, "--ledgers", str(self._ledgers)]
+        if not self._explorer:
+            options.append("--no-explorer")
         assert main(["up", "--dir", str(self.root), *options, "--quiet"]) == 0
 
     def down(self) -> None:
@@ -190,11 +195,15 @@ class WholeSystem:
         with self.get_process(name).log.open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _LAST_BYTES))
             text = log.read().decode(errors="replace")
-        actual = [int(next(filter(None, match.groups()))) for match in _HEIGHT.finditer(text)]
-        return actual[-1] if actual else -1
+        heights = [int(next(filter(None, match.groups()))) for match in _HEIGHT.finditer(text)]
+        return heights[-1] if heights else -1
 
     def read_heads(self) -> list[tuple[int, bytes]]:
-        """Height and header digest of the newest block of each ledger. **Raises** TransientError."""
+        """Height and header digest of the newest block of each ledger.
+
+        Raises:
+            TransientError: If a ledger does not answer.
+        """
         heads = []
         for address in self.plan.ledgers:
             client = LedgerClient((address,))
@@ -216,10 +225,10 @@ class WholeSystem:
             client.close()
         return 0 if head is None else head.height
 
-    def wait_until(self, what: str, is_so: Callable[[], bool], timeout_s: float = PATIENCE_S) -> float:
+    def wait_until(self, what: str, condition: Callable[[], bool], timeout_s: float = PATIENCE_S) -> float:
         """Wait for a condition and return how long it took in seconds; fails with every process's last words."""
         start_s = time.monotonic()
-        while not is_so():
+        while not condition():
             if time.monotonic() - start_s > timeout_s:
                 words = "\n".join(
                     f"{name}: {self.get_process(name).read_last_lines()}" for name in self.list_processes()
@@ -228,10 +237,10 @@ class WholeSystem:
             time.sleep(POLL_S)
         return time.monotonic() - start_s
 
-    def advance_until(self, what: str, is_so: Callable[[], bool], timeout_s: float = PATIENCE_S) -> float:
+    def advance_until(self, what: str, condition: Callable[[], bool], timeout_s: float = PATIENCE_S) -> float:
         """Like ``wait_until``, for a condition that needs more rounds."""
         with self.moving():
-            return self.wait_until(what, is_so, timeout_s)
+            return self.wait_until(what, condition, timeout_s)
 
     def wait_for_height(self, height: int, timeout_s: float = PATIENCE_S) -> float:
         self._gate.allow(height)
@@ -241,14 +250,14 @@ class WholeSystem:
         return self.advance_until(f"{name} at height {height}", lambda: self.read_progress(name) >= height)
 
     def wait_for_blocks(self, count: int) -> float:
-        """Wait until the chain has so many blocks more than now."""
+        """Wait until the chain has this many more blocks."""
         return self.wait_for_height(max(0, self.read_height()) + count)
 
     def report_recovery(self, fault: str, seconds: float) -> None:
         print(f"recovery: {fault}: {seconds:.1f} s")
 
     def check(self) -> VerifyReport:
-        """Verify the whole chain, every model recomputed, while the trainers rest; nobody stands convicted."""
+        """Verify the whole chain, every model recomputed, while the trainers rest; no member may be convicted."""
         with self.paused(*self.list_names("trainer")):
             self.wait_for_agreement()
             reader = open_chain(self.root)
@@ -257,7 +266,7 @@ class WholeSystem:
                 for height in range(self._checked + 1, reader.height + 1):
                     block = reader.block(height)
                     assert block is not None
-                    assert not block.body.evidence, f"block {height} convicts somebody"
+                    assert not block.body.evidence, f"block {height} convicts a member"
                 self._checked = reader.height
             finally:
                 reader.close()  # type: ignore[attr-defined]
@@ -294,7 +303,11 @@ class WholeSystem:
         return state.round_view.decided_updates > 0 or max(stored.values(), default=0) >= state.quorum
 
     def read_state(self) -> ChainState:
-        """Return the state at the end of the log. **Raises** TransientError."""
+        """Return the state at the end of the log.
+
+        Raises:
+            TransientError: If Kafka or the ledgers do not answer.
+        """
         with closing(SystemReader(self.root)) as reader:
             state = reader.begin()
             for step in fold_log(reader.begin(), reader.records()):

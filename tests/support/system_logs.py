@@ -24,7 +24,7 @@ class SeenBlock:
 
 def read_seen_blocks(log: Path) -> list[SeenBlock]:
     """Every block that a validator or ledger wrote of, in that order; after a restart it may write of one again."""
-    return [SeenBlock(int(actual[1]), actual[2], time_s) for time_s, actual in _find(log, _BLOCK)]
+    return [SeenBlock(int(match[1]), match[2], time_s) for time_s, match in _find(log, _BLOCK)]
 
 
 def read_heads_by_height(log: Path) -> dict[int, str]:
@@ -38,8 +38,8 @@ def read_heads_by_height(log: Path) -> dict[int, str]:
 def read_acknowledged(log: Path) -> dict[int, float]:
     """The bases from which a trainer's update was acknowledged by Kafka, and when first, in seconds."""
     times: dict[int, float] = {}
-    for time_s, actual in _find(log, _PUBLISHED):
-        times.setdefault(int(actual[1]), time_s)
+    for time_s, match in _find(log, _PUBLISHED):
+        times.setdefault(int(match[1]), time_s)
     return times
 
 
@@ -47,9 +47,9 @@ def _find(log: Path, wanted: re.Pattern[str]) -> Iterator[tuple[float, re.Match[
     with log.open(encoding="utf-8", errors="replace") as lines:
         for line in lines:
             try:
-                said = json.loads(line)
+                entry = json.loads(line)
             except json.JSONDecodeError:  # what a library or a dying process wrote
                 continue
-            actual = wanted.fullmatch(said["message"])
-            if actual:
-                yield datetime.fromisoformat(said["time"]).timestamp(), actual
+            match = wanted.fullmatch(entry["message"])
+            if match:
+                yield datetime.fromisoformat(entry["time"]).timestamp(), match

@@ -20,19 +20,15 @@ _HOST = "127.0.0.1"
 _PASSWORD = "password.conf"
 _START_TIMEOUT_S = 30.0
 _PORT_TIMEOUT_S = 5.0
-_OPTIONS = (
-    "--appendonly",
-    "yes",
-    "--appendfsync",
-    "everysec",
-    "--maxmemory-policy",
-    "noeviction",
-    "--save",
-    "",
-    "--rdbcompression",  # models and digests do not get smaller
-    "no",
-)
+_SETTINGS = {
+    "appendonly": "yes",
+    "appendfsync": "everysec",
+    "maxmemory-policy": "noeviction",
+    "save": "",
+    "rdbcompression": "no",  # models and digests do not get smaller
+}
 """Data is stored only in the append-only file. With snapshots too, everything would be written twice."""
+_OPTIONS = [word for name, value in _SETTINGS.items() for word in (f"--{name}", value)]
 _MISSING = (
     "There is no Redis here: no redis-server or valkey-server on the PATH, and no Docker with the image redis; "
     "install one (Debian, Ubuntu: sudo apt install redis-server)."

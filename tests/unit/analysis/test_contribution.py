@@ -57,10 +57,10 @@ def change_losses(block: Block, validator: bytes, change: Callable[[Measurement]
 
 def sum_blocks(result: RunResult, change: Callable[[Measurement], Measurement | None]) -> dict[bytes, float]:
     genesis = result.state.genesis
-    tally = ContributionTotals(genesis)
+    totals = ContributionTotals(genesis)
     for block in result.blocks:
-        tally.add(estimate_block(change_losses(block, genesis.validators[0], change)))
-    return {item.trainer: item.value for item in tally.rank()}
+        totals.add(estimate_block(change_losses(block, genesis.validators[0], change)))
+    return {item.trainer: item.value for item in totals.rank()}
 
 
 def test_a_free_rider_earns_less_than_every_honest_trainer(result: RunResult) -> None:

@@ -1,4 +1,4 @@
-"""Notices: what causes one, what does not, and who is told."""
+"""Notices: what causes one, what does not, and who is slowed."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def find(result: RunResult, change: Callable[[Block], Block], blocks: int = ROUN
     return NoticeWatch(result.state.params, changed).list_notices()
 
 
-def test_honest_parties_that_are_alike_get_no_notice(honest: RunResult) -> None:
+def test_honest_trainers_with_iid_data_get_no_notice(honest: RunResult) -> None:
     assert honest.notices == []
 
 
@@ -136,7 +136,7 @@ def test_honest_parties_that_are_alike_get_no_notice(honest: RunResult) -> None:
         ({"share": 17_000}, "small_share", "reweighted"),
     ],
 )
-def test_a_repeated_finding_is_told_with_its_cause(
+def test_a_repeated_finding_is_reported_with_its_cause(
     honest: RunResult, changes: dict[str, Any], kind: str, cause: str
 ) -> None:
     key = honest.prepared.trainers[2].public_key
@@ -149,7 +149,7 @@ def test_a_repeated_finding_is_told_with_its_cause(
 @pytest.mark.parametrize(
     ("changes", "causes"), [({"share": 17_000}, []), ({"share": 3_400, "weight": 34_000}, ["trust"])]
 )
-def test_a_long_update_alone_is_not_told_once_the_model_fits_every_validator(honest, changes, causes) -> None:
+def test_a_long_update_alone_is_not_reported_once_the_model_fits_every_validator(honest, changes, causes) -> None:
     key = honest.prepared.trainers[2].public_key
 
     def shorten(block: Block) -> Block:
@@ -176,9 +176,9 @@ def test_a_long_update_alone_is_not_told_once_the_model_fits_every_validator(hon
 def test_trainers_that_slow_the_training_are_named(honest, first, fall, norm, rounds, named) -> None:
     keys = honest.trainer_keys
     recent = oppose(honest, [first - fall * done for done in range(ROUNDS + 1)], norm, rounds)
-    told = {keys.index(item.parties[0]): item for item in find_notices(recent, None) if item.kind == "slowed"}
-    assert told.keys() == named
-    for number, notice in told.items():
+    slowed = {keys.index(item.parties[0]): item for item in find_notices(recent, None) if item.kind == "slowed"}
+    assert slowed.keys() == named
+    for number, notice in slowed.items():
         text = notice.describe(Annotations(honest.names))
         assert f"trainer-{number} worked against the others in {rounds[number]} of the last 6 rounds" in text
         assert ("cannot predict the labels" in text) == (not fall)
@@ -196,12 +196,12 @@ def test_a_block_without_scores_does_not_end_the_notice_of_a_stall(honest) -> No
     assert "slowed" in [item.kind for item in find_notices([*recent, dataclasses.replace(empty, losses=None)], None)]
 
 
-def test_a_slowed_training_is_told_to_the_operator_and_the_trainers(tmp_path) -> None:
+def test_a_slowed_training_is_reported_to_the_operator_and_the_trainers(tmp_path) -> None:
     attack = "adaptive:direction=reverse,harm=2,cover=0@0.34"
     result = run(directory=tmp_path / "run", rounds=3, learning_rate=0.002, attack=attack, **OPTIONS)
     keys = [trainer.public_key for trainer in result.prepared.trainers]
-    told = [item for item in ask_ledger(result, result.names)(keys) if item.kind == "slowed"]
-    assert [item.trainer for item in told] == keys[4:]
+    slowed = [item for item in ask_ledger(result, result.names)(keys) if item.kind == "slowed"]
+    assert [item.trainer for item in slowed] == keys[4:]
     messages = {row["message"] for row in result.notices if row["kind"] == "slowed"}
     assert len(messages & {item.message for item in check_run(tmp_path / "run")}) == 2
 
@@ -211,14 +211,14 @@ def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResul
     weights = dataclasses.replace(genesis.params.weights, weight_by="equal")
     equal = dataclasses.replace(genesis, params=dataclasses.replace(genesis.params, weights=weights))
     headers = (dataclasses.replace(block.body.headers[0], num_examples=10**6), *block.body.headers[1:])
-    signs = read_symptoms(
+    symptoms = read_symptoms(
         equal.params, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers))
     )
-    assert signs.small == {headers[0].trainer: "equal"}
-    assert decode_symptoms(encode_symptoms(signs)) == signs
+    assert symptoms.small == {headers[0].trainer: "equal"}
+    assert decode_symptoms(encode_symptoms(symptoms)) == symptoms
 
 
-def test_a_repeated_backstop_is_told_only_without_progress_and_blames_no_trainer(honest: RunResult) -> None:
+def test_a_repeated_backstop_is_reported_only_without_progress_and_blames_no_trainer(honest: RunResult) -> None:
     def stop(block: Block) -> Block:
         for item in block.body.decisions:
             block = change_decision(block, item.trainer, reason=Reason.BACKSTOP, share=0, weight=0)
@@ -236,7 +236,7 @@ def test_a_repeated_backstop_is_told_only_without_progress_and_blames_no_trainer
 
 
 @pytest.mark.parametrize(
-    ("losses", "is_told"),
+    ("losses", "is_reported"),
     [
         pytest.param([0.98, 1.07, 1.04, 1.03, 1.03, 1.03, 1.04, 1.05, 1.07, 1.05], True, id="held back by attackers"),
         pytest.param([0.98] * WINDOW, True, id="held just below a constant answer"),
@@ -246,8 +246,8 @@ def test_a_repeated_backstop_is_told_only_without_progress_and_blames_no_trainer
         pytest.param([0.9] * WINDOW, False, id="converged"),
     ],
 )
-def test_a_loss_that_stays_high_is_told_without_a_backstop(
-    honest: RunResult, losses: list[float], is_told: bool
+def test_a_loss_that_stays_high_is_reported_without_a_backstop(
+    honest: RunResult, losses: list[float], is_reported: bool
 ) -> None:
     """A constant answer has the loss 1. One validator lies that the model is excellent."""
     block, params = honest.blocks[0], honest.state.params
@@ -260,10 +260,10 @@ def test_a_loss_that_stays_high_is_told_without_a_backstop(
         }
         body = dataclasses.replace(block.body, passes=(dataclasses.replace(done, measurements=measured),))
         header = dataclasses.replace(block.header, height=height, loss=round(loss * SCORE_ONE))
-        signs = read_symptoms(params, dataclasses.replace(block, header=header, body=body))
-        recent.append(decode_symptoms(encode_symptoms(signs)))
+        symptoms = read_symptoms(params, dataclasses.replace(block, header=header, body=body))
+        recent.append(decode_symptoms(encode_symptoms(symptoms)))
     notices = find_notices(recent, None)
-    assert [(notice.kind, notice.parties) for notice in notices] == [("no_progress", ())] * is_told
+    assert [(notice.kind, notice.parties) for notice in notices] == [("no_progress", ())] * is_reported
     for advice in list_advice(notices, Annotations()):
         assert f"from {losses[0]:.4f} to {losses[-1]:.4f}" in advice.evidence[0]
 
@@ -346,9 +346,9 @@ def test_a_ledger_cannot_write_other_lines_into_a_trainers_log(caplog: pytest.Lo
     assert caplog.messages == ["A ledger reports about trainer-0: onetwo"]
 
 
-@pytest.mark.parametrize(("trainer", "told"), [(5, 1), (0, 0)])
+@pytest.mark.parametrize(("trainer", "count"), [(5, 1), (0, 0)])
 def test_a_trainer_is_told_once_and_only_about_itself(
-    attacked: RunResult, trainer: int, told: int, caplog: pytest.LogCaptureFixture
+    attacked: RunResult, trainer: int, count: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     loop: Any = WaitingLoop()
     names, meter = {attacked.prepared.trainers[trainer].public_key: "this trainer"}, NotingMeter()
@@ -361,8 +361,8 @@ def test_a_trainer_is_told_once_and_only_about_itself(
         assert loop.posted.empty()
         loop.timers.pop()()
         loop.posted.get(timeout=PATIENCE_S)()
-    assert caplog.text.count("about this trainer: The updates of trainer-5 were left out") == told
-    assert meter.values["flobc_notices", "left_out"] == told
+    assert caplog.text.count("about this trainer: The updates of trainer-5 were left out") == count
+    assert meter.values["flobc_notices", "left_out"] == count
 
 
 @pytest.mark.parametrize("cause", [*_LEFT_OUT, *_SMALL, *CAUSES, *_SITE_DATA, "claim", "opposed"])
@@ -405,14 +405,14 @@ def test_a_claim_far_above_what_counts_gets_one_notice(honest, claim, weight_by,
     assert [(item.kind, item.parties) for item in watch.list_notices()] == [("large_claim", (key,))] * is_named
 
 
-def test_a_large_claim_is_told_beside_another_notice_of_its_trainer(tmp_path, caplog) -> None:
+def test_a_large_claim_is_reported_beside_another_notice_of_its_trainer(tmp_path, caplog) -> None:
     result = run(directory=tmp_path / "run", rounds=ROUNDS, attack="label_flip:claim=3@0.17", **WIDE_BOUND)
     messages = [row["message"] for row in result.notices]
     assert [row["kind"] for row in result.notices] == ["left_out", "large_claim"]
     assert messages[1].startswith("The size that trainer-5 claims, ")
     assert [item.message for item in check_run(tmp_path / "run")] == messages
-    signs = read_symptoms(result.state.params, result.blocks[-1])
-    assert decode_symptoms(encode_symptoms(signs)) == signs
+    symptoms = read_symptoms(result.state.params, result.blocks[-1])
+    assert decode_symptoms(encode_symptoms(symptoms)) == symptoms
     loop: Any = WaitingLoop()
     meter = NotingMeter()
     caplog.clear()

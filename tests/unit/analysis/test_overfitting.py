@@ -43,7 +43,7 @@ def test_a_model_that_never_improved_does_not_overfit():
     assert list_overfitting_advice(blocks, best_height=0) == []
 
 
-@pytest.mark.parametrize(("constant", "is_told"), [(0.6, True), (0.65, False), (0.1, False), (None, False)])
-def test_a_small_rise_counts_only_if_it_crosses_the_constant_answer(constant, is_told):
+@pytest.mark.parametrize(("constant", "is_reported"), [(0.6, True), (0.65, False), (0.1, False), (None, False)])
+def test_a_small_rise_counts_only_if_it_crosses_the_constant_answer(constant, is_reported):
     losses = (Losses(height, loss, loss, constant) for height, loss in enumerate((0.7, 0.59, 0.61)))
-    assert (describe_rise(*losses) is not None) == is_told
+    assert (describe_rise(*losses) is not None) == is_reported

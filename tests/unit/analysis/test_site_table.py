@@ -56,7 +56,7 @@ def test_shares_are_means_over_all_steps_and_an_agreed_size_replaces_the_claim()
     assert table.rows[2].claimed_size == 100
 
 
-def test_the_figures_of_an_older_model_are_not_shown():
+def test_the_metrics_of_an_older_model_are_not_shown():
     row = build_table([build_measurements(), replace(build_measurements(), losses={}, metrics={})]).rows[0]
     assert (row.validation_loss, row.validation_metric) == (None, None)
 

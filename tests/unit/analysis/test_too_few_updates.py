@@ -27,6 +27,7 @@ def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, us
         workers=1,
         directory=tmp_path / "run",
     )
+
     reader = open_chain(tmp_path / "run")
     blocks = [reader.block(height) for height in (1, 2, 3)]
     assert sum(item.share > 0 for item in blocks[0].body.decisions) == used
@@ -34,6 +35,7 @@ def test_a_rejected_update_does_not_count(tmp_path, scoring, attack, minimum, us
     causes = {notice.cause for notice in NoticeWatch(reader.genesis.params, blocks).list_notices()}
     assert ("too_few" in causes) == (not used)
     assert len(verify_chain(reader, full=True).recomputed) == 3
+
     sites = [SiteNodes(key.hex(), key, None) for key in reader.genesis.trainers]
     methods, remarks = describe_training(reader, sites, 0)
     assert ("took no step in 3 rounds" in " ".join(methods)) == (not used)

@@ -1,4 +1,4 @@
-"""Commands show servers who they are by the variables that services read."""
+"""Commands authenticate to servers with the variables that services read."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def files(tmp_path: Path) -> TlsSettings:
 
 @pytest.fixture
 def ledger(files: TlsSettings) -> Iterator[str]:
-    """The address of a ledger that answers nobody without a certificate."""
+    """The address of a ledger that answers no client without a certificate."""
     stores = ServedChain()
     stores.grow(2)
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models, tls=files)
@@ -54,7 +54,7 @@ def test_the_doctor_and_readers_reach_a_ledger_behind_mutual_tls(
     assert json.loads(capsys.readouterr().out)["height"] == 2
 
 
-def test_files_that_are_not_there_are_one_sentence(
+def test_missing_tls_files_get_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     give(monkeypatch, TlsSettings(tmp_path / "a", tmp_path / "b", tmp_path / "c"))

@@ -1,4 +1,4 @@
-"""Whatever a person gets wrong: exit code 2, nothing on stdout, one sentence on stderr, nothing written."""
+"""Every usage error: exit code 2, nothing on stdout, one sentence on stderr, nothing written."""
 
 import json
 import os
@@ -170,7 +170,7 @@ def test_invalid_input(line: str, expected: str, place: Path, capsys: pytest.Cap
         ("--learning-rate 0.5", "has --learning-rate 0.1"),
     ],
 )
-def test_invalid_options_for_a_run_that_is_there(
+def test_invalid_options_for_an_existing_run(
     options: str, expected: str, finished: Path, place: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = list_files(finished)
@@ -192,7 +192,7 @@ def test_invalid_options_for_a_run_that_is_there(
         ("chain export --force --out /dev/null", "is not a regular file"),
     ],
 )
-def test_invalid_requests_for_a_run_that_is_there(
+def test_invalid_requests_for_an_existing_run(
     line: str, expected: str, finished: Path, place: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main([*line.split(), str(finished)]) == 2

@@ -39,10 +39,10 @@ def test_a_mistake_is_one_sentence(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert main(["explorer", *arguments]) == EXIT_USAGE
-    said = capsys.readouterr().err
-    assert said.startswith("flobc: ")
-    assert said.count("\n") == 1
-    assert words in said
+    err = capsys.readouterr().err
+    assert err.startswith("flobc: ")
+    assert err.count("\n") == 1
+    assert words in err
 
 
 def test_missing_libraries_are_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -67,9 +67,9 @@ def test_a_mistake_about_a_run_s_pages_leaves_nothing_behind(
     with socket.create_server(("127.0.0.1", 0)) as taken:
         given = [option.format(taken=taken.getsockname()[1]) for option in options]
         assert main(["run", "--task", "synthetic", "--dir", str(root), *given]) == EXIT_USAGE
-    said = capsys.readouterr().err
-    assert said.count("\n") == 1
-    assert words in said
+    err = capsys.readouterr().err
+    assert err.count("\n") == 1
+    assert words in err
     assert not root.exists()
 
 
@@ -98,6 +98,6 @@ def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
         assert get_chain_id(load_genesis(root)).hex() in text
     finally:
         process.terminate()
-        _, said = process.communicate(timeout=PATIENCE_S)
+        _, err = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 143
-    assert "Traceback" not in said
+    assert "Traceback" not in err

@@ -1,4 +1,4 @@
-"""``flobc ops member forget``: who can be asked to forget what, and what ``flobc status`` shows of it."""
+"""``flobc ops member forget``: which requests it refuses, and what ``flobc status`` shows of it."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class StateReader(EmptyReader):
         return self._state
 
 
-def test_status_shows_who_has_forgotten() -> None:
+def test_status_counts_the_validators_that_have_forgotten() -> None:
     """PRIV-10"""
     chain = SecretiveChain()
 

@@ -33,9 +33,7 @@ def test_genesis_keys_and_first_model_belong_together(tmp_path: Path, capsys: py
     assert not (root / "system.json").exists()
 
 
-def test_keys_that_are_there_are_enrolled_and_give_the_same_chain(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_existing_keys_are_enrolled_and_give_the_same_chain(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     chains = []
     keys = {}
     for name in ("first", "again"):

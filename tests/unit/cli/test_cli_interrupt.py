@@ -15,14 +15,14 @@ from flobc.cli.main import Interrupted, stoppable
 
 
 @pytest.fixture(autouse=True)
-def nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """No terminal, or a test run from one would let go of it."""
     for name in ("stdout", "stderr"):
         monkeypatch.setattr(sys, name, io.StringIO())
 
 
 @pytest.fixture(autouse=True)
-def heard() -> Iterator[None]:
+def default_sighup() -> Iterator[None]:
     """SIGHUP has its default action: a test run that ``nohup`` started inherits that it is ignored."""
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     yield
@@ -38,7 +38,7 @@ def test_each_signal_interrupts_once(number: signal.Signals, code: int) -> None:
     assert signal.getsignal(number) is before
 
 
-def test_what_nohup_started_goes_on() -> None:
+def test_a_command_under_nohup_continues() -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         with stoppable() as stop:
@@ -48,7 +48,7 @@ def test_what_nohup_started_goes_on() -> None:
         signal.signal(signal.SIGHUP, before)
 
 
-def test_nothing_is_said_to_a_terminal_that_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_written_to_a_closed_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """To write to it is an error, which would hide why the command ended."""
     terminal, ours = pty.openpty()
     with os.fdopen(ours, "w") as stream:

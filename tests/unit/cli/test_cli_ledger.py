@@ -47,7 +47,7 @@ def test_invalid_sources_are_named(
     assert error.count("\n") == 1
 
 
-def test_a_redis_that_is_away_is_no_fault_of_the_person(place: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_redis_is_no_usage_error(place: Path, capsys: pytest.CaptureFixture[str]) -> None:
     address = f"127.0.0.1:{find_free_port()}"
     assert main(["ops", "rebuild-ledger", str(place / "run"), "--redis", address]) == 4
     assert f"Redis at {address} cannot be used now" in capsys.readouterr().err

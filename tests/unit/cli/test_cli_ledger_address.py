@@ -39,12 +39,12 @@ def test_addresses_are_told_from_paths(
         (["status", "ledger:7000", "chain"], "does not expect 'chain'"),
     ],
 )
-def test_what_does_not_go_with_an_address(
+def test_invalid_options_beside_an_address(
     command: list[str], words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert main(command) == EXIT_USAGE
-    said = capsys.readouterr().err
-    assert said.startswith("flobc: ")
-    assert said.count("\n") == 1
-    assert words in said
+    err = capsys.readouterr().err
+    assert err.startswith("flobc: ")
+    assert err.count("\n") == 1
+    assert words in err

@@ -17,7 +17,7 @@ from tests.support.command_line import list_commands
 from tests.support.small_chain import build_chain
 
 
-def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str]) -> None:
+def test_untrusted_text_moves_no_cursor(capsys: pytest.CaptureFixture[str]) -> None:
     """The name of a task in a genesis, or of a column, may hold the bytes that clear a screen."""
     evil = "digits\x1b[2J\x1b]0;title\x07\r\n\u202e\x9b"
     print_fields([("task", evil)])
@@ -86,7 +86,7 @@ def test_tasks_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     assert tasks["mnist"]["parameters"] == 608_338
 
 
-def test_data_list_knows_what_is_there(
+def test_data_list_shows_which_data_sets_are_present(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "mnist").mkdir()

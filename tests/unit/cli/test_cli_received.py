@@ -48,12 +48,12 @@ def rule(context):
 NAMING = ("--task sent_code.py", "--attack sent_code.py:attack@0.3", "--aggregator sent_code.py:rule")
 
 
-def say(line, code=0):
+def run_command(line, code=0):
     return flobc(*shlex.split(line), code=code)
 
 
-def ask(line):
-    return json.loads(say(f"{line} --json --quiet"))
+def read_json(line):
+    return json.loads(run_command(f"{line} --json --quiet"))
 
 
 @pytest.fixture(scope="module")
@@ -80,9 +80,11 @@ def study(exported, tmp_path, monkeypatch):
 
 def test_a_withdrawal_shows_in_each_proof_and_card(study):
     """STUDY-25."""
-    say("model export study --out again")
+    run_command("model export study --out again")
     for folder in ("study", "study/model", "again"):
-        assert "finished north left east withdrew: <b>Ethics</b> end unknown south, west;" in say(f"verify {folder}")
+        assert "finished north left east withdrew: <b>Ethics</b> end unknown south, west;" in run_command(
+            f"verify {folder}"
+        )
     for card in (study / "model/README.md", Path("again/README.md")):
         assert "Left: east withdrew" in card.read_text()
         assert "<b>" not in card.read_text()
@@ -92,75 +94,75 @@ def test_invalid_removal_of_a_withdrawal(study):
     """STUDY-25."""
     status = study / "model/statuses/east.json"
     with changed(status, lambda data: data.replace(b"withdrawn", b"finished")):
-        assert "status of east is not the signed one" in say("verify study/model", 3)
+        assert "status of east is not the signed one" in run_command("verify study/model", 3)
     status.unlink()
     manifest = json.loads((study / "model/flobc.json").read_text())
     del manifest["files"]["statuses/east.json"]
     (study / "model/flobc.json").write_text(json.dumps(manifest))
-    assert "end unknown east, south, west;" in say("verify study/model")
+    assert "end unknown east, south, west;" in run_command("verify study/model")
 
 
 def test_nothing_unsigned_is_on_the_page(study):
     """STUDY-21."""
     (study / "ignored.json").write_text('{"reports": [{"site": "west", "defect": "forged"}]}')
-    said = say("verify study")
-    assert "not checked ignored.json" in said
-    assert "forged" not in said + (study / "results.html").read_text()
+    output = run_command("verify study")
+    assert "not checked ignored.json" in output
+    assert "forged" not in output + (study / "results.html").read_text()
 
 
 @pytest.mark.parametrize("path", ["study", "last", "study/chain.flobc.zip"])
 def test_invalid_pins(study, path):
     """CHAIN-42, STUDY-26."""
-    say("model export study --out last")
+    run_command("model export study --out last")
     pins = {
-        "head": ask("status study")["head"],
-        "federation-version": ask("federation show federation.json")["version_digest"],
+        "head": read_json("status study")["head"],
+        "federation-version": read_json("federation show federation.json")["version_digest"],
     }
     for name, value in pins.items():
-        assert f"--{name}" in say(f"verify {path}")
-        assert f"--{name}" not in say(f"verify {path} --{name} {value}")
-        say(f"verify {path} --{name} {'ab' * 32}", 3)
+        assert f"--{name}" in run_command(f"verify {path}")
+        assert f"--{name}" not in run_command(f"verify {path} --{name} {value}")
+        run_command(f"verify {path} --{name} {'ab' * 32}", 3)
 
 
 def test_invalid_copy_from_before_the_pinned_head(study):
     """CHAIN-42."""
-    say("model export study --height 1 --out early")
-    assert "this copy is older" in say(f"verify early --head {ask('status study')['head']}", 3)
-    assert verify(study / "chain.flobc.zip", head=ask("verify early")["head"]).height == 2
+    run_command("model export study --height 1 --out early")
+    assert "this copy is older" in run_command(f"verify early --head {read_json('status study')['head']}", 3)
+    assert verify(study / "chain.flobc.zip", head=read_json("verify early")["head"]).height == 2
     with pytest.raises(VerificationError, match="CHAIN-42"):
         verify(study / "chain.flobc.zip", head=bytes(32))
 
 
 def test_invalid_model_cannot_pass_as_an_archive(study):
     """CHAIN-41."""
-    say("chain archive study --out study/model")
+    run_command("chain archive study --out study/model")
     (study / "model/blocks").mkdir()
     for name in ("flobc.blocks", "flobc.json", "flobc.vector"):
-        say("verify study/model", 3)
+        run_command("verify study/model", 3)
         with pytest.raises(UsageError, match="files of a model"):
             verify(study / "model")
         (study / "model" / name).unlink()
-    said = say("verify study/model --quiet")
-    assert "checked as a chain, not an exported model" in said
-    assert "not checked README.md, genesis, model.safetensors" in said
+    output = run_command("verify study/model --quiet")
+    assert "checked as a chain, not an exported model" in output
+    assert "not checked README.md, genesis, model.safetensors" in output
 
 
 def test_bytes_beside_entries_and_tensors_are_named(study):
     """CHAIN-41."""
-    assert not {"chain.flobc.zip", "model/model.safetensors"} & ask("verify study")["files"]["unchecked"].keys()
+    assert not {"chain.flobc.zip", "model/model.safetensors"} & read_json("verify study")["files"]["unchecked"].keys()
     for change in (lambda data: b"note" + data, lambda data: data + b"note"):
         with changed(study / "chain.flobc.zip", change):
-            assert "chain.flobc.zip (its bytes outside of the entries)" in say("verify study")
+            assert "chain.flobc.zip (its bytes outside of the entries)" in run_command("verify study")
     save_file(load_file(weights := study / "model/model.safetensors"), weights, {"auc": "0.99"})
     files = {"files": hash_files(study / "model")}
     with changed(study / "model/flobc.json", lambda data: json.dumps(json.loads(data) | files).encode()):
-        assert "model.safetensors (its metadata)" in say("verify study")
+        assert "model.safetensors (its metadata)" in run_command("verify study")
 
 
 def test_invalid_link_in_a_study(study):
     """CHAIN-41."""
     (study / "tables").symlink_to((study / "tables").rename("elsewhere").absolute())
-    assert "'tables' is a symbolic link" in say("verify study", 3)
+    assert "'tables' is a symbolic link" in run_command("verify study", 3)
 
 
 def change_entry(path, name, change):
@@ -175,10 +177,10 @@ def change_entry(path, name, change):
 def test_a_study_shows_no_unsigned_test_results(study):
     """CHAIN-46."""
     change_entry(study / "chain.flobc.zip", "tests.json", lambda _: '{"2": {"approval": 0.99}}')
-    assert "approval" not in say("status study")
+    assert "approval" not in run_command("status study")
     change_entry(study / "chain.flobc.zip", "study.json", lambda _: None)
     for line in ("status study", "chain report study --out report"):
-        assert "no site has signed" in say(line, 2)
+        assert "no site has signed" in run_command(line, 2)
 
 
 def test_invalid_block_is_not_shown(study):
@@ -189,7 +191,7 @@ def test_invalid_block_is_not_shown(study):
 
     change_entry(study / "chain.flobc.zip", "blocks/00000002.block", remove_seals)
     for command in ("status", "chain blocks"):
-        assert "CHAIN-6" in say(f"{command} study", 3)
+        assert "CHAIN-6" in run_command(f"{command} study", 3)
 
 
 def test_a_name_adds_no_section_to_a_card(receive):
@@ -197,7 +199,7 @@ def test_a_name_adds_no_section_to_a_card(receive):
     receive("")
     sites = [["north\n\n## Study", key.hex(), ""] for key in load_genesis(Path("run")).trainers]
     Path("run", SITE_NODES).write_text(json.dumps({"sites": sites}))
-    say("model export run --out model")
+    run_command("model export run --out model")
     card = Path("model/README.md").read_text()
     assert "\n## Study" not in card
     assert "does not certify the names" in card
@@ -219,7 +221,7 @@ def receive(tmp_path, monkeypatch):
         (sender / "sent_code.py").write_text(CODE)
         with chdir(sender):
             task = "" if "--task" in options else f"--task {SHIPPED}"
-            say(f"run {task} {options} --trainers 3 --rounds 1 --dir run")
+            run_command(f"run {task} {options} --trainers 3 --rounds 1 --dir run")
         monkeypatch.chdir(sender.rename(tmp_path / "received"))
         forget_code()
 
@@ -235,6 +237,7 @@ def test_no_command_runs_code_until_the_user_names_it(receive, naming):
     """CHAIN-43."""
     receive(naming)
     Path(shutil.copytree("run", "system"), "nodes").mkdir()
+
     for line in (
         *(f"{command} run" for command in ("verify", "status", "chain blocks", "chain contribution", "model evaluate")),
         "chain export run --out chain.zip",
@@ -245,44 +248,46 @@ def test_no_command_runs_code_until_the_user_names_it(receive, naming):
     ):
         assert main(line.split()) in (0, 2), line
         assert not Path("mark").exists(), line
+
     for line in ("run --dir run --rounds 2", "up --dir system"):
-        assert "sent_code" in say(line, 2)
+        assert "sent_code" in run_command(line, 2)
     for call in (lambda: run(directory="run"), lambda: require_startable(Path("run"))):
         with pytest.raises(UsageError):
             call()
     assert not Path("mark").exists()
+
     for line in (f"run --dir run {naming} --rounds 2", "run --dir run --rounds 3"):
         forget_code()
-        say(line)
+        run_command(line)
         assert Path("mark").exists()
 
 
 def test_a_named_task_runs_for_one_command(receive):
     """CHAIN-43."""
     receive(NAMING[0])
-    assert "not 'other.py'" in say("model export run --task other.py --out model", 2)
-    say(f"model export run {NAMING[0]} --out model")
+    assert "not 'other.py'" in run_command("model export run --task other.py --out model", 2)
+    run_command(f"model export run {NAMING[0]} --out model")
     assert Path("mark").exists()
-    assert NAMING[0] in say("model evaluate run", 2)
+    assert NAMING[0] in run_command("model evaluate run", 2)
 
 
 def test_invalid_attack_in_the_settings_of_ones_own_run(receive):
     """CHAIN-43."""
     receive("")
-    say("run --dir run --rounds 2")
+    run_command("run --dir run --rounds 2")
     with changed(
         Path("run/settings.json"), lambda data: data.replace(b'"attacks": []', b'"attacks": ["sent_code:attack"]')
     ):
-        assert "--attack sent_code:attack" in say("run --dir run --rounds 3", 2)
+        assert "--attack sent_code:attack" in run_command("run --dir run --rounds 3", 2)
 
 
 def test_received_states_of_trainers_need_their_own_permission(receive, monkeypatch):
     """CHAIN-43."""
     receive(NAMING[0])
     Path("run/local/0").mkdir(parents=True)
-    assert "FLOBC_ALLOW_STATES" in say(f"run --dir run {NAMING[0]}", 2)
+    assert "FLOBC_ALLOW_STATES" in run_command(f"run --dir run {NAMING[0]}", 2)
     monkeypatch.setenv("FLOBC_ALLOW_STATES", "run")
-    say(f"run --dir run {NAMING[0]}")
+    run_command(f"run --dir run {NAMING[0]}")
 
 
 def test_a_worker_does_not_search_the_working_directory_first(monkeypatch):

@@ -24,9 +24,9 @@ def test_invalid_option_for_services(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], command: tuple[str, ...], option: tuple[str, ...], why: str
 ) -> None:
     assert main([*command, "--dir", str(tmp_path / "chain"), *option]) == 2
-    told = capsys.readouterr().err
-    assert f"takes no {option[0].partition('=')[0]}, because" in told
-    assert why in told
+    err = capsys.readouterr().err
+    assert f"takes no {option[0].partition('=')[0]}, because" in err
+    assert why in err
     assert not (tmp_path / "chain").exists()
 
 

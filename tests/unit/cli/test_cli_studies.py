@@ -248,6 +248,7 @@ def test_sizes_count_once_the_members_approve_them(flobc, sites):
     assert f"the sizes of patients become {shares}" in flobc(f"{change} --dir south")
     assert "flobc site card DIR --size patients=N" in flobc(f"study propose early synthetic {TERMS}")
     assert json.loads(show(flobc, sites, "early", "--json"))["sizes"] == {}
+
     for name in ("east", "north"):
         flobc(f"{change} --dir {name}")
     sites["east"].set_policy(STANDING)
@@ -262,9 +263,11 @@ def test_sizes_count_once_the_members_approve_them(flobc, sites):
     ):
         flobc(f"study propose {name} synthetic {option} {TERMS}")
         assert words in show(flobc, sites, name)
+
     wait_until(lambda: (view := sites["east"].overview.find_study("usual")) and view.check)
     views = sites["east"].overview.studies
     assert [view.name for view in views if str(view.sites.get("east")) == "consented"] == ["usual"]
+
     write_table()
     Path("south/site.yaml").write_text("datasets: {patients: {path: ../table.csv}}")
     wait_until(lambda: "table.csv" in sites["south"].overview.model_dump_json())

@@ -32,11 +32,11 @@ task = Task()
 
 
 @pytest.mark.parametrize("method", ["model_info", "initial_vector", "load", "train", "evaluate"])
-def test_invalid_tasks_are_told_by_their_line(method, tmp_path, monkeypatch, capsys):
+def test_invalid_tasks_are_reported_with_their_line(method, tmp_path, monkeypatch, capsys):
     module = f"own_{method}"
     (tmp_path / f"{module}.py").write_text(f"{TASK}task.{method} = fail\n")
     monkeypatch.chdir(tmp_path)
     given = ["run", "--quiet", "--task", f"{module}:task", "--rounds", "1", "--trainers", "1", "--validators", "1"]
     assert main([*given, "--dir", str(tmp_path / "run")]) == 2
-    said = capsys.readouterr().err
-    assert re.fullmatch(rf"flobc: The task's own code failed \(LookupError: no label, .*{module}.py:20\)\.\n", said)
+    err = capsys.readouterr().err
+    assert re.fullmatch(rf"flobc: The task's own code failed \(LookupError: no label, .*{module}.py:20\)\.\n", err)

@@ -1,4 +1,4 @@
-"""Which run ``flobc run`` goes on with when no directory is given."""
+"""Which run ``flobc run`` resumes when no directory is given."""
 
 from __future__ import annotations
 
@@ -29,6 +29,6 @@ def test_a_run_that_this_release_cannot_read_is_no_health_issue(
     (root / "genesis").write_bytes((root / "genesis").read_bytes()[:-1])
     capsys.readouterr()
     assert find_unfinished(SETTINGS, get_task(SETTINGS.task), Console(quiet=False)) is None
-    said = capsys.readouterr().err
-    assert str(root) in said
-    assert "A new run begins." in said
+    err = capsys.readouterr().err
+    assert str(root) in err
+    assert "A new run begins." in err

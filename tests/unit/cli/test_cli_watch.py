@@ -1,4 +1,4 @@
-"""``flobc chain watch``: a picture in place on a terminal, plain lines everywhere else."""
+"""``flobc chain watch``: a live display on a terminal, plain lines everywhere else."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_a_curve_is_drawn_between_its_least_and_largest_value() -> None:
     assert draw_line([0, 7], 8, PLAIN_BARS).isascii()
 
 
-def test_the_picture_shows_curves_blocks_and_trainers() -> None:
+def test_the_live_display_shows_curves_blocks_and_trainers() -> None:
     live = LiveWatch(Console(file=io.StringIO()))
     assert "No blocks yet" in draw(live)
     for height in range(1, 2 * WINDOW + 1):
@@ -92,7 +92,7 @@ def test_of_many_trainers_the_busiest_are_shown() -> None:
     assert "... and 5 more" in draw(live)
 
 
-def test_a_terminal_that_knows_no_bars_gets_others() -> None:
+def test_an_ascii_terminal_gets_ascii_bars() -> None:
     console = Console(file=io.TextIOWrapper(io.BytesIO(), encoding="ascii"), force_terminal=True, width=100)
     live = LiveWatch(console)
     live.show(build_block(1), is_new=False)

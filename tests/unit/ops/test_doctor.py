@@ -1,4 +1,4 @@
-"""What an examination finds, and that it names what mends it."""
+"""What an examination finds, and that it names the fix."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_ledgers_that_disagree_are_a_problem_whichever_is_ahead() -> None:
     assert actual[0].fix == "flobc ops rebuild-ledger --help"
 
 
-def test_a_ledger_that_goes_away_in_between_is_a_problem() -> None:
+def test_a_ledger_that_fails_during_the_check_is_a_problem() -> None:
     def get_block(name: str, height: int) -> Block | None:
         if name == "b":
             raise TransientError("gone", 1)
@@ -86,9 +86,9 @@ def test_a_ledger_that_goes_away_in_between_is_a_problem() -> None:
 
 def test_keys_are_examined_and_never_shown(tmp_path: Path) -> None:
     for index in range(3):
-        create_key_file(make(tmp_path, f"validator-{index}"))
-    create_key_file(make(tmp_path, "trainer-0"))
-    damaged = make(tmp_path, "trainer-1")
+        create_key_file(make_key_path(tmp_path, f"validator-{index}"))
+    create_key_file(make_key_path(tmp_path, "trainer-0"))
+    damaged = make_key_path(tmp_path, "trainer-1")
     damaged.write_text("flobc-ed25519-seed:00\n")
     loose = tmp_path / "nodes" / "validator-0" / "key"
     os.chmod(loose, 0o640)
@@ -98,17 +98,17 @@ def test_keys_are_examined_and_never_shown(tmp_path: Path) -> None:
     assert [item.fix for item in actual if item.check == "key of validator-0"] == [f"chmod 600 {loose}"]
 
 
-def make(root: Path, name: str) -> Path:
+def make_key_path(root: Path, name: str) -> Path:
     path = root / "nodes" / name / "key"
     path.parent.mkdir(parents=True)
     return path
 
 
-def test_a_service_that_ended_is_told_with_its_last_sentence(tmp_path: Path) -> None:
+def test_a_service_that_ended_is_reported_with_its_last_sentence(tmp_path: Path) -> None:
     save_plan(tmp_path, SystemPlan("127.0.0.1:1", "127.0.0.1:2", (), (), trainers=2))
-    log = make(tmp_path, "trainer-0").with_name("log")
+    log = make_key_path(tmp_path, "trainer-0").with_name("log")
     log.write_text('{"message": "flobc-trainer starts"}\nflobc-trainer: it cannot use labels 0 to 9.\n')
-    make(tmp_path, "trainer-1").with_name("log").write_text('{"message": "published: an update"}\n')
+    make_key_path(tmp_path, "trainer-1").with_name("log").write_text('{"message": "published: an update"}\n')
     actual = {item.check: item.message for item in check_processes(tmp_path)}
     assert actual["trainer-0"] == "does not run; it ended with: it cannot use labels 0 to 9."
     assert actual["trainer-1"] == "does not run."
@@ -135,21 +135,21 @@ def test_a_clock_that_differs() -> None:
         assert check_clock("a clock", ahead_s).level == "warning"
 
 
-def test_servers_that_are_away_are_findings() -> None:
+def test_an_unreachable_redis_is_a_problem() -> None:
     address = f"127.0.0.1:{find_free_port()}"
     assert by_level(check_redis(address, None))["problem"] == ["Redis"]
     assert by_level(check_redis("redis://x:y:z", None))["problem"] == ["Redis"]
 
 
-def test_kafka_that_is_away_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
-    def is_away(settings: object) -> str:
+def test_an_unreachable_kafka_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(settings: object) -> str:
         raise TransientError("Kafka does not answer", 1)
 
-    monkeypatch.setattr("flobc.ops.doctor.get_version", is_away)
+    monkeypatch.setattr("flobc.ops.doctor.get_version", refuse)
     assert by_level(check_kafka("127.0.0.1:9", None)) == {"ok": [], "warning": [], "problem": ["Kafka"]}
 
 
-def test_the_command_tells_by_its_exit_code(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_problem_sets_the_exit_code_and_changes_no_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     root = tmp_path / "chain"
     small = ["--task", "synthetic:examples=50", "--trainers", "1", "--validators", "1", "--quiet"]
     assert main(["ops", "genesis", "--dir", str(root), *small]) == 0
@@ -164,12 +164,12 @@ def test_the_command_tells_by_its_exit_code(tmp_path: Path, capsys: pytest.Captu
     (line,) = [line for line in capsys.readouterr().out.splitlines() if line.startswith("problem")]
     assert line.endswith(f"Run: chmod 600 {key}")
     assert main(["doctor", "--dir", str(root), "--json"]) == 1
-    told = json.loads(capsys.readouterr().out)
-    assert told["problems"] == 1
+    answer = json.loads(capsys.readouterr().out)
+    assert answer["problems"] == 1
     assert {path: path.read_bytes() for path in root.rglob("*") if path.is_file()} == before
 
 
-def test_invalid_nothing_to_look_at(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_nothing_to_check(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "genesis").write_bytes(encode(build_genesis()))
     for arguments, sentence in (
         ([], "needs something to check"),

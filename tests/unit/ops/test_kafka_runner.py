@@ -82,7 +82,7 @@ def test_java_runs_the_jars_that_maven_fetched(install: Install, tmp_path: Path)
     assert runner.listen_host == "127.0.0.1"
 
 
-def test_jars_that_are_there_need_no_maven(install: Install, tmp_path: Path) -> None:
+def test_cached_jars_need_no_maven(install: Install, tmp_path: Path) -> None:
     install("java", JAVA)
     install("mvn", MAVEN)
     fetch_jars()
@@ -90,7 +90,7 @@ def test_jars_that_are_there_need_no_maven(install: Install, tmp_path: Path) -> 
     find_runner(tmp_path, 9092)
 
 
-def test_two_at_once_fetch_the_jars_once(install: Install, tmp_path: Path) -> None:
+def test_concurrent_callers_fetch_the_jars_once(install: Install, tmp_path: Path) -> None:
     install("mvn", MAVEN)
     with ThreadPoolExecutor(4) as executor:
         actual = set(executor.map(lambda _: fetch_jars(), range(4)))

@@ -21,9 +21,9 @@ def write(root: Path, **changes: object) -> None:
     (root / MARKER).write_text(json.dumps(data))
 
 
-@pytest.mark.parametrize(("together", "processes"), [(1, 7), (2, 4), (3, 3), (7, 1), (50, 1)])
-def test_there_are_as_many_trainer_processes_as_it_takes(together: int, processes: int) -> None:
-    plan = dataclasses.replace(PLAN, trainers_per_process=together)
+@pytest.mark.parametrize(("per_process", "processes"), [(1, 7), (2, 4), (3, 3), (7, 1), (50, 1)])
+def test_there_are_as_many_trainer_processes_as_it_takes(per_process: int, processes: int) -> None:
+    plan = dataclasses.replace(PLAN, trainers_per_process=per_process)
     trainers = [index for role, index in plan.list_nodes() if role == "trainer"]
     assert trainers == list(range(processes))
 
@@ -56,7 +56,7 @@ def test_a_process_is_told_of_its_trainers_and_their_keys(tmp_path: Path) -> Non
 
 
 def test_a_plan_may_have_an_explorer(tmp_path: Path) -> None:
-    """Plans of before have none."""
+    """Older plans have none."""
     plan = dataclasses.replace(PLAN, explorer="localhost:8")
     assert plan.list_nodes()[-1] == ("explorer", 0)
     assert all(role != "explorer" for role, _ in PLAN.list_nodes())
@@ -64,20 +64,20 @@ def test_a_plan_may_have_an_explorer(tmp_path: Path) -> None:
     assert load_plan(tmp_path) == plan
     write(tmp_path, explorer=None)
     assert load_plan(tmp_path) == PLAN
-    told = _build_environment(tmp_path, make_settings(trainers=7), plan, "explorer", 0)
-    assert (told["FLOBC_LISTEN"], told["FLOBC_LEDGERS"]) == ("localhost:8", "localhost:3")
-    assert "FLOBC_KEY" not in told
+    variables = _build_environment(tmp_path, make_settings(trainers=7), plan, "explorer", 0)
+    assert (variables["FLOBC_LISTEN"], variables["FLOBC_LEDGERS"]) == ("localhost:8", "localhost:3")
+    assert "FLOBC_KEY" not in variables
 
 
 def test_services_write_spans_where_that_is_asked_for(tmp_path: Path) -> None:
-    """Plans of before ask for none, and the explorer has none."""
+    """Older plans ask for none, and the explorer has none."""
     plan = dataclasses.replace(PLAN, traces=True)
     write(tmp_path, traces=True)
     assert load_plan(tmp_path) == plan
     write(tmp_path, traces=None)
     assert load_plan(tmp_path) == PLAN
     settings = make_settings(trainers=7)
-    told = _build_environment(tmp_path, settings, plan, "ledger", 0)
-    assert told["FLOBC_TRACES_FILE"] == str(tmp_path / "traces" / "ledger-0.jsonl")
+    variables = _build_environment(tmp_path, settings, plan, "ledger", 0)
+    assert variables["FLOBC_TRACES_FILE"] == str(tmp_path / "traces" / "ledger-0.jsonl")
     for role, of in (("explorer", plan), ("ledger", PLAN)):
         assert "FLOBC_TRACES_FILE" not in _build_environment(tmp_path, settings, of, role, 0)

@@ -1,4 +1,4 @@
-"""Ports that are given out before anybody listens there."""
+"""Ports that are given out before a server listens there."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_processes_that_start_together_get_different_ports(monkeypatch: pytest.M
     assert len(set(given)) == len(given) == 50
 
 
-def test_a_promise_is_forgotten_and_noise_in_the_file_is_ignored(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reservation_expires_and_noise_in_the_file_is_ignored(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     port = find_free_port()  # a server of another test may have any fixed one
     monkeypatch.setattr(free_ports, "_PORTS", (port, port + 1))
     (cache / "ports").write_bytes(b"%d 1000.0\n%d 99999999999\n\xff\xfe\n201" % (port, port))
@@ -38,12 +38,12 @@ def test_a_promise_is_forgotten_and_noise_in_the_file_is_ignored(cache: Path, mo
     assert (cache / "ports").read_text().startswith(f"{port} ")
 
 
-def test_where_somebody_listens_is_no_free_port(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_in_use_is_not_free(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         taken = server.getsockname()[1]
         choices = iter([taken, find_free_port()])
-        monkeypatch.setattr(free_ports, "_promises", lambda: contextlib.nullcontext({}))
+        monkeypatch.setattr(free_ports, "_reservations", lambda: contextlib.nullcontext({}))
         monkeypatch.setattr(free_ports.random, "randrange", lambda *_: next(choices))
         assert find_free_port() != taken
 
@@ -56,9 +56,7 @@ def test_without_a_home_ports_are_found_all_the_same(monkeypatch: pytest.MonkeyP
     assert 20_000 <= find_free_port() < 32_000
 
 
-def test_without_a_place_for_notes_ports_are_found_all_the_same(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_without_a_writable_cache_ports_are_found_all_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "file").write_text("")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "file"))
     assert 20_000 <= find_free_port() < 32_000

@@ -1,4 +1,4 @@
-"""``flobc down`` where nothing runs, and a server's port that somebody else has."""
+"""``flobc down`` where nothing runs, and a server's port that another program uses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PLAN = SystemPlan("127.0.0.1:1", "127.0.0.1:2", ("127.0.0.1:3",), ("127.0.0.1:4"
 
 
 @pytest.fixture
-def somebody() -> Iterator[int]:
+def taken_port() -> Iterator[int]:
     """The port of a program that is none of ours."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield listener.getsockname()[1]
@@ -46,14 +46,14 @@ def test_stopping_what_does_not_run_says_so(tmp_path: Path, capsys: pytest.Captu
 
 
 @pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="only Linux shows a process's start here")
-def test_a_server_that_runs_already_is_not_started_again(somebody: int, tmp_path: Path) -> None:
+def test_a_server_that_runs_already_is_not_started_again(taken_port: int, tmp_path: Path) -> None:
     process = get_process(tmp_path, "ledger", 0)
     run_here(process)
-    address = f"127.0.0.1:{somebody}"
+    address = f"127.0.0.1:{taken_port}"
     assert ensure_server(process, lambda port: pytest.fail(f"started at {port}"), address) == address
 
 
-def test_who_else_listens_at_a_server_s_port_is_not_taken_for_it(somebody: int, tmp_path: Path) -> None:
+def test_another_program_at_a_server_s_port_is_not_taken_for_it(taken_port: int, tmp_path: Path) -> None:
     """A system would speak to a stranger's program, and wait for ever."""
 
     def start(port: int) -> str:
@@ -61,5 +61,5 @@ def test_who_else_listens_at_a_server_s_port_is_not_taken_for_it(somebody: int, 
         return "started"
 
     process = get_process(tmp_path, "ledger", 0)
-    with pytest.raises(UsageError, match=f"Kafka cannot listen at 127.0.0.1:{somebody}: another program uses"):
-        ensure_server(process, start, f"127.0.0.1:{somebody}")
+    with pytest.raises(UsageError, match=f"Kafka cannot listen at 127.0.0.1:{taken_port}: another program uses"):
+        ensure_server(process, start, f"127.0.0.1:{taken_port}")

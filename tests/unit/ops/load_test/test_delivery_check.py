@@ -21,15 +21,15 @@ def build_chain(scheme: str = "bap") -> Chain:
     return Chain(params=build_params(scheme, max_staleness=MAX_STALENESS))
 
 
-def build_book(chain: Chain) -> DecisionLog:
-    book = DecisionLog(chain.genesis)
+def build_decision_log(chain: Chain) -> DecisionLog:
+    decisions = DecisionLog(chain.genesis)
     for block in chain.blocks:
-        book.add(block)
-    return book
+        decisions.add(block)
+    return decisions
 
 
 def judge(chain: Chain, header: UpdateHeader, at_height: int = 0) -> DeliveryStatus:
-    return build_book(chain).judge(compute_update_id(header), Published(header, {0}, at_height))
+    return build_decision_log(chain).judge(compute_update_id(header), Published(header, {0}, at_height))
 
 
 def test_an_update_that_a_block_decides() -> None:
@@ -82,19 +82,21 @@ def test_an_update_that_grew_too_old_was_late_or_is_lost(at_height: int, status:
     assert judge(chain, header, at_height) is status
 
 
-def test_under_bsp_who_was_waited_for_cannot_be_late() -> None:
-    """A round that closed because everybody active was decided cannot lack the update of one who was."""
+def test_under_bsp_an_awaited_update_cannot_be_late() -> None:
+    """A round that closed because all active trainers were decided cannot lack the update of an active one."""
     chain = build_chain("bsp")
     chain.play_round(0, 1, 2)
     header = chain.update(2)
     block = chain.play_round(0, 1)
     assert block.header.closing is Closing.DEADLINE
     assert judge(chain, header) is DeliveryStatus.LATE
-    book = DecisionLog(chain.genesis)
-    book.add(chain.blocks[0])
-    book.add(dataclasses.replace(block, header=dataclasses.replace(block.header, closing=Closing.COMPLETE)))
-    assert book.judge(compute_update_id(header), Published(header, {0}, 1)) is DeliveryStatus.LOST
-    assert book.judge(compute_update_id(header), Published(header, {0}, 1, follows_leave=True)) is DeliveryStatus.LATE
+    decisions = DecisionLog(chain.genesis)
+    decisions.add(chain.blocks[0])
+    decisions.add(dataclasses.replace(block, header=dataclasses.replace(block.header, closing=Closing.COMPLETE)))
+    assert decisions.judge(compute_update_id(header), Published(header, {0}, 1)) is DeliveryStatus.LOST
+    assert (
+        decisions.judge(compute_update_id(header), Published(header, {0}, 1, follows_leave=True)) is DeliveryStatus.LATE
+    )
 
 
 def test_invalid_second_decision_in_another_block() -> None:
@@ -102,10 +104,10 @@ def test_invalid_second_decision_in_another_block() -> None:
     chain = build_chain()
     first = chain.play_round(0, 1)
     second = chain.play_round(0, 1)
-    book = DecisionLog(chain.genesis)
-    book.add(first)
+    decisions = DecisionLog(chain.genesis)
+    decisions.add(first)
     with pytest.raises(VerificationError, match=r"height 2 breaks ROUND-12: .* again, after block 1"):
-        book.add(dataclasses.replace(second, body=first.body))
+        decisions.add(dataclasses.replace(second, body=first.body))
 
 
 def test_invalid_second_decision_in_one_block() -> None:
@@ -117,29 +119,29 @@ def test_invalid_second_decision_in_one_block() -> None:
         DecisionLog(chain.genesis).add(dataclasses.replace(block, body=twice))
 
 
-def test_the_book_knows_who_took_part_and_what_was_accepted() -> None:
+def test_the_log_lists_trainers_and_counts_accepted_updates() -> None:
     chain = build_chain()
     chain.play_round(0, 1)
     chain.play_round(1, 2)
-    book = build_book(chain)
+    decisions = build_decision_log(chain)
     keys = [trainer.public_key for trainer in chain.trainers]
-    assert book.list_trainers(1, 1) == frozenset(keys[:2])
-    assert book.list_trainers(1, 2) == frozenset(keys)
-    assert book.list_trainers(-3, 0) == frozenset()
-    assert book.count_accepted(1, 2) == 4
+    assert decisions.list_trainers(1, 1) == frozenset(keys[:2])
+    assert decisions.list_trainers(1, 2) == frozenset(keys)
+    assert decisions.list_trainers(-3, 0) == frozenset()
+    assert decisions.count_accepted(1, 2) == 4
 
 
 def test_blocks_are_counted_until_all_trainers_have_taken_part() -> None:
     chain = build_chain()
     for trainers in ((0, 1), (0, 1), (0, 1), (1, 2), (0, 2)):
         chain.play_round(*trainers)
-    book = build_book(chain)
-    assert [book.count_joining_blocks(1, ready, 3) for ready in range(6)] == [4, 3, 2, 1, 1, None]
-    assert book.count_joining_blocks(4, 3, 3) == 2, "earlier blocks do not count"
-    assert book.count_joining_blocks(1, 0, 4) is None
+    decisions = build_decision_log(chain)
+    assert [decisions.count_joining_blocks(1, ready, 3) for ready in range(6)] == [4, 3, 2, 1, 1, None]
+    assert decisions.count_joining_blocks(4, 3, 3) == 2, "earlier blocks do not count"
+    assert decisions.count_joining_blocks(1, 0, 4) is None
 
 
-def test_the_census_counts_whole_updates_of_a_topic() -> None:
+def test_only_complete_updates_of_a_topic_are_counted() -> None:
     chain = build_chain()
     whole, half, forged = chain.update(0), chain.update(1, num_chunks=2), chain.update(2)
     chain.play_round(0, 1)
@@ -154,7 +156,7 @@ def test_the_census_counts_whole_updates_of_a_topic() -> None:
         for value in records:
             writer.append(b"key", value).result(PATIENCE_S)
         delivery.catch_up(PATIENCE_S)
-        statuses = delivery.count_statuses(build_book(chain))
+        statuses = delivery.count_statuses(build_decision_log(chain))
     assert statuses == {DeliveryStatus.DECIDED: 1}
 
 
@@ -173,10 +175,10 @@ def test_updates_from_before_do_not_count_unless_asked_for() -> None:
     with DeliveryCheck(broker.open("updates"), lambda: 0, from_start=False) as delivery:
         publish(new)
         delivery.catch_up(PATIENCE_S)
-        assert sum(delivery.count_statuses(build_book(chain)).values()) == 1
+        assert sum(delivery.count_statuses(build_decision_log(chain)).values()) == 1
 
 
-def test_a_topic_that_cannot_be_read_in_time_is_said() -> None:
+def test_a_topic_that_cannot_be_read_times_out() -> None:
     chain, broker = build_chain(), MemoryBroker()
     topic = broker.open("updates")
     with DeliveryCheck(topic, lambda: 0, from_start=True) as delivery:
@@ -184,7 +186,7 @@ def test_a_topic_that_cannot_be_read_in_time_is_said() -> None:
         with pytest.raises(TransientError, match="Timed out after 0 s reading updates"):
             delivery.catch_up(0.05)
         broker.set_away(False)
-    assert delivery.count_statuses(build_book(chain)) == {}
+    assert delivery.count_statuses(build_decision_log(chain)) == {}
 
 
 def test_a_lost_update_is_named(caplog: pytest.LogCaptureFixture) -> None:
@@ -196,5 +198,5 @@ def test_a_lost_update_is_named(caplog: pytest.LogCaptureFixture) -> None:
     delivery.note([encode_record(header), encode_record(UpdateChunk(compute_update_id(header), 0, (), b"x"))])
 
     names = {header.trainer: "south"}
-    assert delivery.count_statuses(build_book(chain), names.__getitem__) == {DeliveryStatus.LOST: 1}
+    assert delivery.count_statuses(build_decision_log(chain), names.__getitem__) == {DeliveryStatus.LOST: 1}
     assert "of south from base 0, which Kafka had at height 1" in caplog.text

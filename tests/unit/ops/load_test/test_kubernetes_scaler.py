@@ -77,7 +77,7 @@ def test_groups_count_as_trainers_and_keep_their_size(api: KubeApi, scaler: Kube
     assert not scaler.is_ready("trainer")
 
 
-def test_what_is_so_already_is_not_patched_and_needs_no_right(api: KubeApi, scaler: KubernetesScaler) -> None:
+def test_an_unchanged_number_is_not_patched_and_needs_no_right(api: KubeApi, scaler: KubernetesScaler) -> None:
     api.add_autoscaler("grow", f"{RELEASE}-trainer")
     scaler.set_replicas("trainer", 6)
     assert api.patches == []
@@ -150,17 +150,17 @@ def test_a_release_s_backstop_is_restored_after_an_interruption(
     upgrade = install_helm(tmp_path, monkeypatch, {**values, "chain": {"options": options}})
     helm = HelmRelease("charts/flobc", RELEASE, NAMESPACE, 60)
     switch = ReleaseBackstop(KubernetesScaler(cluster, NAMESPACE, RELEASE, helm), helm)
-    said: list[str] = []
-    timetable = Timetable(LoadPlan(), {}, said.append)
+    messages: list[str] = []
+    timetable = Timetable(LoadPlan(), {}, messages.append)
     assert switch.find_obstacle() is None
 
-    with pytest.raises(KeyboardInterrupt), suspending_backstop(switch, ChainParams(), timetable, said.append):  # noqa: PT012
+    with pytest.raises(KeyboardInterrupt), suspending_backstop(switch, ChainParams(), timetable, messages.append):  # noqa: PT012
         off = 'chain.options=["--sync", "ssp", "--max-regression", "0%"]'
         assert f" --set ratio=6:4,nodes=null --set-json {off} " in upgrade.read_text()
         raise KeyboardInterrupt
 
     assert f" --set-json chain.options={json.dumps(options)} " in upgrade.read_text()
-    assert "without its backstop during this test (--max-regression 0% instead of 1%)" in said[0]
+    assert "without its backstop during this test (--max-regression 0% instead of 1%)" in messages[0]
 
 
 def test_invalid_changes_of_validators(
@@ -211,10 +211,10 @@ def test_invalid_cluster_that_is_not_there(tmp_path: Path) -> None:
 
 
 def test_replicas_are_restored_whatever_happens(api: KubeApi, scaler: KubernetesScaler) -> None:
-    said: list[str] = []
+    messages: list[str] = []
 
     def settle(sentence: str) -> None:
-        said.append(sentence)
+        messages.append(sentence)
         api.sets[f"{RELEASE}-trainer"]["status"]["observedGeneration"] = 99  # as soon as it is patched again
         api.sets[f"{RELEASE}-trainer"]["status"] |= {"replicas": 6, "readyReplicas": 6}
 
@@ -222,15 +222,15 @@ def test_replicas_are_restored_whatever_happens(api: KubeApi, scaler: Kubernetes
         scaler.set_replicas("trainer", 1)
         raise KeyboardInterrupt
     assert api.patches == [(f"{RELEASE}-trainer", 1), (f"{RELEASE}-trainer", 6)]
-    assert said == ["Restoring 6 trainers ..."]
+    assert messages == ["Restoring 6 trainers ..."]
 
 
-def test_restoring_goes_on_while_the_api_refuses(api: KubeApi, scaler: KubernetesScaler) -> None:
-    said: list[str] = []
+def test_restoring_retries_while_the_api_refuses(api: KubeApi, scaler: KubernetesScaler) -> None:
+    messages: list[str] = []
 
     def settle(sentence: str) -> None:
-        said.append(sentence)
-        if len(said) == 2:
+        messages.append(sentence)
+        if len(messages) == 2:
             del api.refusals["/scale"]
             api.sets[f"{RELEASE}-trainer"]["status"] = {"observedGeneration": 9, "replicas": 6, "readyReplicas": 6}
 
@@ -259,7 +259,7 @@ def test_flobc_scale_on_a_cluster(api: KubeApi, tmp_path: Path, capsys: pytest.C
     assert "for 7 trainers to come up" in capsys.readouterr().err
 
 
-def tell_usage(api: KubeApi, at: str, node: float, trainers: float) -> None:
+def set_usage(api: KubeApi, at: str, node: float, trainers: float) -> None:
     """What the kubelet says: seconds of the node, and of each of two trainers."""
     pods = [
         {"podRef": {"name": name, "namespace": namespace}, "cpu": {"usageCoreNanoSeconds": int(seconds * 1e9)}}
@@ -277,9 +277,9 @@ def test_usage_is_what_the_kubelet_counts(api: KubeApi, cluster: Cluster) -> Non
     for index in range(2):
         api.add_pod("trainer", index)
     meter = PodMeter(cluster, NAMESPACE, RELEASE)
-    tell_usage(api, "2030-01-01T00:00:00Z", 100, 10)
+    set_usage(api, "2030-01-01T00:00:00Z", 100, 10)
     before = meter.read()
-    tell_usage(api, "2030-01-01T00:00:10Z", 130, 12.5)
+    set_usage(api, "2030-01-01T00:00:10Z", 130, 12.5)
     after = meter.read()
     assert after.cores == {NODE: 4}
     assert compute_cores(before, after) == pytest.approx({"trainer": 0.5})
@@ -305,9 +305,9 @@ def test_a_ledger_is_read_through_the_api(api: KubeApi, cluster: Cluster) -> Non
     api.add_pod("ledger", 1)
     api.ports[f"{RELEASE}-ledger-1", 7000] = (host, int(port))
     try:
-        with PodForward(cluster, NAMESPACE, RELEASE, "ledger", 7000) as way:
+        with PodForward(cluster, NAMESPACE, RELEASE, "ledger", 7000) as forward:
             for _ in range(2):
-                client = LedgerClient((way.address,))
+                client = LedgerClient((forward.address,))
                 heights = [block.height for block in client.list_blocks(1)]
                 model = client.get_model(stores.genesis.initial_model)
                 client.close()
@@ -355,13 +355,13 @@ def test_each_broker_is_reached_by_the_name_that_it_advertises(api: KubeApi, clu
 
 
 def test_a_release_without_its_own_kafka_says_so_at_once(cluster: Cluster) -> None:
-    said: list[str] = []
-    with RunningRelease(Release(cluster, NAMESPACE, RELEASE), LoadPlan(), said.append).open_kafka() as kafka:
+    messages: list[str] = []
+    with RunningRelease(Release(cluster, NAMESPACE, RELEASE), LoadPlan(), messages.append).open_kafka() as kafka:
         assert kafka is None
-    assert said[0].endswith("give --kafka ADDRESS.")
+    assert messages[0].endswith("give --kafka ADDRESS.")
 
 
-def test_a_way_to_a_pod_needs_one_that_is_ready(api: KubeApi, cluster: Cluster) -> None:
+def test_port_forwarding_needs_a_ready_pod(api: KubeApi, cluster: Cluster) -> None:
     api.add_pod("ledger", 0, ready=False)
     with pytest.raises(TransientError, match="No ledger of release lab is ready"):
         PodForward(cluster, NAMESPACE, RELEASE, "ledger", 7000).__enter__()

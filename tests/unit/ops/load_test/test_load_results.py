@@ -1,4 +1,4 @@
-"""Figures of measurements: intervals, percentiles, efficiency, the curve, and who is left out of it."""
+"""Results of measurements: intervals, percentiles, efficiency, the curve, and which points are left out of it."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_one_busy_repeat_marks_the_point_and_two_points_are_no_curve() -> None:
     assert compute_results(PLAN, []).points == ()
 
 
-def test_what_nobody_measured_of_a_machine_is_not_marked() -> None:
+def test_a_point_with_unknown_machine_usage_is_not_marked() -> None:
     (point,) = compute_results(PLAN, [measure(STEPS[0], share=None)]).points
     assert (point.machine_share, point.marked) == (None, False)
 

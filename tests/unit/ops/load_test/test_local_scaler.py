@@ -74,7 +74,7 @@ def test_invalid_change_of_validators_after_the_training_has_ended(tmp_path: Pat
     assert len(load_plan(root).validators) == VALIDATORS
 
 
-def test_an_open_chain_takes_more_up_to_its_most(tmp_path: Path) -> None:
+def test_an_open_chain_admits_trainers_up_to_its_maximum(tmp_path: Path) -> None:
     """CHAIN-9."""
     scaler = make_system(tmp_path / "system", AdmissionParams(mode="open", max_trainers=5))
     scaler.validate_replicas("trainer", 5)
@@ -82,7 +82,7 @@ def test_an_open_chain_takes_more_up_to_its_most(tmp_path: Path) -> None:
         scaler.validate_replicas("trainer", 6)
 
 
-def test_more_by_invitation_take_one(tmp_path: Path) -> None:
+def test_further_trainers_need_an_invitation(tmp_path: Path) -> None:
     """CHAIN-9."""
     root = tmp_path / "system"
     scaler = make_system(root, AdmissionParams(mode="invite", operator=OPERATOR.public_key))

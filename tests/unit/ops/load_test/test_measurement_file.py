@@ -22,7 +22,7 @@ def test_the_plan_is_kept_as_it_was_given(tmp_path: Path) -> None:
     MeasurementFile(tmp_path, plan.model_copy(update={"source": "nodes: 2"}), "here")  # a comment is no change
 
 
-def test_what_was_measured_is_there_again(tmp_path: Path) -> None:
+def test_measurements_are_read_back(tmp_path: Path) -> None:
     MeasurementFile(tmp_path / "out", PLAN, "here").append(FOUND)
     file = MeasurementFile(tmp_path / "out", PLAN, "here")
     second = dataclasses.replace(FOUND, repeat=2, machine_share=None)

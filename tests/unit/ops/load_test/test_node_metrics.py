@@ -36,9 +36,9 @@ def test_the_share_is_the_busiest_node_s_or_absent() -> None:
     before = [(0.0, 5.0), (1.0, 5.0)]
     assert compute_busy_share(before, [(10.0, 7.0), (21.0, 15.0)]) == 0.5
     assert compute_busy_share(before, [(10.0, 1.0), (21.0, 15.0)]) is None
-    said: list[str] = []
-    assert compute_busy_share(before, read_busy(["127.0.0.1:1"], said.append)) is None
-    assert "not measured" in said[0]
+    messages: list[str] = []
+    assert compute_busy_share(before, read_busy(["127.0.0.1:1"], messages.append)) is None
+    assert "not measured" in messages[0]
 
 
 def test_clients_can_set_one_valid_phase_and_no_other_text() -> None:

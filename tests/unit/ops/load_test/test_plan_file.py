@@ -20,7 +20,7 @@ def test_ratios_are_shared_out_among_the_nodes() -> None:
     )
 
 
-def test_everything_that_may_be_said_is_read() -> None:
+def test_every_key_is_read() -> None:
     plan = read_plan(
         "file.yaml",
         "name: both\nsteps: [{trainers: 3, validators: 4}]\nrepeats: 5\nwarm_up: {rounds: 2}\n"
@@ -98,11 +98,11 @@ def test_invalid_mixes_and_texts_are_one_short_sentence(text: str, words: str) -
     assert len(str(refusal.value)) < 500
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_a_missing_file_is_named(tmp_path: Path) -> None:
     with pytest.raises(DataError, match=r"There is no plan .*nowhere"):
         load_load_plan(tmp_path / "nowhere.yaml")
 
 
-def test_a_ratio_of_one_to_nobody_is_none() -> None:
+def test_invalid_ratio_without_trainers() -> None:
     with pytest.raises(UsageError, match="0:1"):
         parse_ratio("0:1", 10)

@@ -34,9 +34,9 @@ def test_the_default_plan_is_expected_to_end_within_a_quarter_of_an_hour() -> No
 
 def test_the_estimate_learns_and_the_parts_add_up() -> None:
     now_s = 0.0
-    said: list[str] = []
+    messages: list[str] = []
     plan = LoadPlan(warm_up=Window(rounds=2), measure=Window(seconds=20))
-    timetable = Timetable(plan, {Activity.CHECK: 1}, said.append, lambda: now_s)
+    timetable = Timetable(plan, {Activity.CHECK: 1}, messages.append, lambda: now_s)
     durations_s = {Activity.WARM_UP: 7, Activity.MEASURE: 21, Activity.CHECK: 10}
     timetable.expect([*durations_s, *durations_s])
 
@@ -44,8 +44,8 @@ def test_the_estimate_learns_and_the_parts_add_up() -> None:
         timetable.begin(activity, activity.name)
         now_s += durations_s[activity]
 
-    assert said[0] == "WARM_UP (at least 42 seconds left) ..."
-    assert said[3] == "WARM_UP (about 38 seconds left) ..."
-    assert said[5] == "CHECK (about 10 seconds left) ..."
+    assert messages[0] == "WARM_UP (at least 42 seconds left) ..."
+    assert messages[3] == "WARM_UP (about 38 seconds left) ..."
+    assert messages[5] == "CHECK (about 10 seconds left) ..."
     spent = describe_time_spent(timetable.finish())
     assert spent == "The test took 76 s: warm-ups 14 s, measurements 42 s, checks 20 s."

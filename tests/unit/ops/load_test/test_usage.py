@@ -48,7 +48,7 @@ def test_shares_are_of_the_busiest_machine() -> None:
     assert compute_cores(after, after) == {}
 
 
-def test_what_others_use_is_what_is_left() -> None:
+def test_the_share_of_other_processes_is_the_remainder() -> None:
     before = Usage(10.0, {"trainer": 1.0, "load": 1.0}, {"a": 5.0, "b": 0.0}, {"a": 2, "b": 2})
     after = Usage(20.0, {"trainer": 11.0, "load": 3.0}, {"a": 15.0, "b": 10.0}, {"a": 2, "b": 2})
     assert compute_others_share(before, after) == pytest.approx(0.2)
@@ -56,5 +56,5 @@ def test_what_others_use_is_what_is_left() -> None:
     assert compute_others_share(Usage(0, {}, {}, {}), Usage(1, {}, {}, {})) is None
 
 
-def test_a_role_whose_processes_were_replaced_has_used_nothing_less() -> None:
+def test_a_role_whose_processes_were_replaced_has_no_negative_usage() -> None:
     assert compute_cores(Usage(0, {"kafka": 9.0}, {}, {}), Usage(1, {"kafka": 1.0}, {}, {})) == {"kafka": 0.0}

@@ -26,7 +26,7 @@ def open_ledger(served: ServedChain, kind: type[MemoryLedgerPeer] = MemoryLedger
     return LedgerReader(["memory"], None, served.genesis, peer)
 
 
-def test_blocks_that_come_are_noted_in_their_order(served: ServedChain) -> None:
+def test_arriving_blocks_are_recorded_in_order(served: ServedChain) -> None:
     served.grow(2)
     with BlockArrivals(open_ledger(served)) as watch:
         assert watch.height == 2
@@ -39,14 +39,14 @@ def test_blocks_that_come_are_noted_in_their_order(served: ServedChain) -> None:
     assert seen[0].at_s <= seen[1].at_s
 
 
-def test_a_chain_that_stands_still_is_said(served: ServedChain) -> None:
+def test_waiting_for_a_stalled_chain_times_out(served: ServedChain) -> None:
     with BlockArrivals(open_ledger(served)) as watch:
         with pytest.raises(TransientError, match="No block arrived for 0 s after block 0 while waiting for a wonder"):
             watch.wait(lambda _: False, "a wonder", 0.05)
         watch.wait_for_silence(0.05, PATIENCE_S)
 
 
-def test_blocks_of_which_it_is_never_so_end_the_wait(served: ServedChain) -> None:
+def test_a_condition_that_never_holds_times_out_although_blocks_arrive(served: ServedChain) -> None:
     with BlockArrivals(open_ledger(served)) as watch:
         served.grow()
         with pytest.raises(TransientError, match="Timed out after 0 s waiting for a wonder, although blocks arrived"):
@@ -72,7 +72,7 @@ def test_a_block_that_does_not_follow_ends_the_watch(served: ServedChain) -> Non
         assert watch.height == 2
 
 
-def test_a_silence_that_never_comes_is_said(served: ServedChain) -> None:
+def test_waiting_for_silence_times_out_while_blocks_arrive(served: ServedChain) -> None:
     class Busy(MemoryLedgerPeer):
         def follow(self, height: int) -> Iterator[Block]:
             for block in super().follow(height):
