@@ -287,7 +287,13 @@ class LearningEngine:
         return [to_micros(evaluation) for evaluation in judge_many(self.task, vectors, examples)]
 
     def remember_own(self, update: bytes, chunks: Sequence[bytes], candidate: Vector | None) -> None:
-        """Cache the readable chunks of an update that this process encoded itself, and its candidate if given."""
+        """Cache an update that this process encoded itself, so that its validators need not decrypt or decode it.
+
+        Args:
+            update: The update's id.
+            chunks: Its chunks before encryption.
+            candidate: The model (D,) that validators score, or None if it was not computed.
+        """
         self._readable.put(update, _Readable(sum(map(len, chunks)), chunks))
         if candidate is not None:
             self._checked.put(update, CheckedPayload(candidate, Fault.NONE))

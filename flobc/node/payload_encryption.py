@@ -70,7 +70,14 @@ def encrypt_chunks(
 
 
 def build_context(chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
-    """Return the bytes that identify an update before its header exists (PRIV-4)."""
+    """Return the bytes that identify an update before its header exists (PRIV-4).
+
+    Args:
+        chain: The chain's id.
+        trainer: The trainer's public key.
+        base_height: The height of the block from whose model the update starts.
+        k: The update's number among those of this trainer from that base.
+    """
     return chain + trainer + base_height.to_bytes(8, "big") + k.to_bytes(2, "big")
 
 

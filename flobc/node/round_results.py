@@ -39,9 +39,13 @@ def get_inputs(body: Body) -> list[WeightedUpdate]:
 
 
 def get_optimizer_state(params: ChainParams, parent: Header, *, restart: bool) -> OptimizerState | None:
-    """Return the state from which the server optimiser continues after ``parent``, or None with ``restart`` (AGG-44).
+    """Return the state from which the server optimiser continues in a round (AGG-44).
 
-    It starts from zero if a plan has replaced it by one with another number of moments.
+    Args:
+        params: The round's params. If a plan has replaced the optimiser by one with another number of moments, it
+            starts from zero.
+        parent: The header of the block before the round.
+        restart: Whether the round restarts the optimiser. The result is then None.
     """
     if restart:
         return None

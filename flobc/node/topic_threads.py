@@ -212,7 +212,7 @@ class Outbox:
         self._thread.start()
 
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
-        """Queue a record and return at once. The future also gets the exceptions that ``Topic.append`` raises."""
+        """Queue a record for ``Topic.append``, and return at once. The future also gets the errors of that call."""
         future: Future[None] = Future()
         self._waiting.put(_Outgoing(key, value, traces, future))
         return future

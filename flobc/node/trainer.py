@@ -99,7 +99,14 @@ class UpdateMaker:
         return training
 
     def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
-        """Return the update to sign after a training from ``base`` (D,), or None. This runs on a worker thread."""
+        """Return the update to sign, or None to publish nothing. This runs on a worker thread.
+
+        Args:
+            duty: The base and the number of the update that the chain expects.
+            training: What ``prepare`` returned.
+            base: The certified model on which the update is based, of shape (D,).
+            trained: The result of the training.
+        """
         return trained.update
 
     def count_examples(self, examples: int) -> int:
@@ -170,8 +177,13 @@ class _LocalModel(NamedTuple):
 def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
     """Return the secret from which all noise of one training follows (PRIV-14).
 
-    Only the owner of ``key`` can compute it. In a simulation, all keys follow from the seed, so any user who knows the
-    seed can remove the noise.
+    Args:
+        key: Only its owner can compute the secret. In a simulation, all keys follow from the seed, so any user who
+            knows the seed can remove the noise.
+        chain: The chain's id.
+        trainer: The trainer's public key.
+        base_height: The height of the block from whose model the training starts.
+        k: The training's number among those of this trainer from that base.
     """
     return key.derive_secret(tagged("Noise", build_context(chain, trainer, base_height, k)))
 

@@ -293,6 +293,11 @@ def announce_chain(meter: Meter, genesis: Genesis, height: int) -> None:
 
     A service that waits for Kafka or Redis would otherwise export no block, and so the alert ChainStalled would be
     silent if all services restarted during an outage.
+
+    Args:
+        meter: Receives the metrics.
+        genesis: Its configuration stands in for the one in force.
+        height: The height of the service's own checkpoint, or 0 if it knows none yet.
     """
     describe_chain(meter, build_initial_state(genesis))
     note_height(meter, height)

@@ -248,7 +248,20 @@ def _open_topic(
 
 
 def open_topics(settings: KafkaSettings, genesis: Genesis, loop: EventLoop, *, keep_updates: bool) -> Topics | None:
-    """Open both of the chain's topics with ``open_log`` and ``open_updates``. Return None if the loop stops first."""
+    """Wait for Kafka and open both of the chain's topics.
+
+    Args:
+        settings: How to reach Kafka.
+        genesis: The chain, whose id is part of the topics' names.
+        loop: Waits between the attempts, and records the topics' metrics.
+        keep_updates: Whether Kafka keeps updates forever. Otherwise it deletes those that no round can need.
+
+    Returns:
+        The topics, or None if the loop stops first.
+
+    Raises:
+        UsageError: If Kafka refuses this service, or a topic has another configuration.
+    """
     log = open_log(settings, genesis, loop)
     if log is None:
         return None

@@ -359,12 +359,14 @@ def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
         for block in (first, second):
             recorder.add(block, _find_state(block))
         loop.scheduler.run()
+
         simulation.blocks._blocks.pop(2)
         simulation.blocks._head = second.header.parent
         recorder.add(third, _find_state(third))
         loop.scheduler.advance(RETRY_MS)
         assert events == ["behind"]
         assert simulation.recorded == [1, 2]
+
         for block in (first, second, third):
             recorder.add(block, _find_state(block))
         loop.scheduler.advance(RETRY_MS)
