@@ -225,8 +225,7 @@ class ValidatorNode:
             return self._publish(duty.message)
 
         if isinstance(duty, EvaluateBase):
-            evaluate = functools.partial(self._scorer.evaluate, duty)
-            self._start(("evaluate", duty.height), evaluate, self._durations.evaluate_ms, self._on_base)
+            self._start_evaluation(duty)
         elif isinstance(duty, Assess):
             self._start_assessment(duty)
         elif isinstance(duty, OpenBoxes):
@@ -239,6 +238,14 @@ class ValidatorNode:
         elif isinstance(duty, RunTimer):
             self._run_timer(duty)
         return False
+
+    def _start_evaluation(self, duty: EvaluateBase) -> None:
+        self._start(
+            ("evaluate", duty.height),
+            work=lambda: self._scorer.evaluate(duty),
+            duration_ms=self._durations.evaluate_ms,
+            done=self._on_base,
+        )
 
     def _start_assessment(self, duty: Assess) -> None:
         scoring = duty.scoring

@@ -80,7 +80,7 @@ class LedgerPeer(ModelSource, Protocol):
 
         Args:
             height: The height of the first one.
-            limit: The most blocks to return. With 0, the replica's own limit ``MAX_PAGE`` applies.
+            limit: The most blocks to return, up to ``MAX_PAGE``. With 0, the replica chooses.
         """
 
     def follow(self, height: int) -> Iterator[Block]:

@@ -105,8 +105,8 @@ class Proxy(Protocol):
             The environment variables with which these programs use the login.
 
         Raises:
-            FlobcError: If the study's input is invalid.
-            OSError: If it cannot be read.
+            FlobcError: If the study's input or the site's access to Kafka is invalid.
+            OSError: If one of their files cannot be read.
         """
 
     def dismiss(self, name: str) -> None:
