@@ -18,6 +18,7 @@ REVISION = "0" * 40
 def test_a_study_tunes_a_chat_model_from_the_sites_caches(kafka_address, tmp_path, monkeypatch):
     require_programs()
     faulthandler.cancel_dump_traceback_later()
+
     cache = tmp_path / "hub"
     repository = cache / f"models--{MODEL.replace('/', '--')}"
     write_chat_model(repository / "snapshots" / REVISION)
@@ -26,6 +27,7 @@ def test_a_study_tunes_a_chat_model_from_the_sites_caches(kafka_address, tmp_pat
     offline = {"HF_HUB_CACHE": str(cache), "HF_HUB_OFFLINE": "1"}
     for variable, value in offline.items():
         monkeypatch.setenv(variable, value)
+
     port = find_free_ports(2 * len(CHATS))
     with running_sites(tmp_path) as sites:
         for number, (name, count) in enumerate(CHATS.items()):
@@ -34,14 +36,17 @@ def test_a_study_tunes_a_chat_model_from_the_sites_caches(kafka_address, tmp_pat
             policy = tmp_path / name / "site.yaml"
             changes = {"readable": [str(cache)], "environment": offline}
             policy.write_text(yaml.safe_dump(yaml.safe_load(policy.read_text()) | changes))
+
         identifier = sites.ask(f"flobc federation new trial */*.card --kafka {kafka_address}")["id"]
         for name in CHATS:
             sites.start(name, f"flobc site run {name} --federation trial.json --id {identifier}")
+
         terms = "--dataset chats --rounds 4 --steps 8 --learning-rate 0.01 --purpose Answer --dir north"
         digest = sites.ask(f"flobc study propose answers --model {MODEL} {terms}")["digest"]
         for name in CHATS:
             sites.wait_for(name, "answers")
             sites.run(f"flobc study approve answers --digest {digest} --dir {name}")
+
         for name in ("north", "west"):
             sites.wait_for(name, "answers", lambda view: view.files)
             sites.run(f"flobc study export answers --out of-{name} --wait --dir {name}")

@@ -1,4 +1,4 @@
-"""The explorer of a running system, as somebody with a browser sees it."""
+"""The explorer of a running system, in a real browser."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def list_paths(system: WholeSystem) -> list[str]:
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_each_page_can_be_read_by_everybody(system: WholeSystem, browser: Browser, scheme: str) -> None:
+def test_each_page_is_accessible(system: WholeSystem, browser: Browser, scheme: str) -> None:
     """On a desk and on a phone of 360 px, without serious findings of axe and without a script's error."""
     with open_page(browser, f"http://{system.plan.explorer}") as (page, complaints):
         page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
@@ -107,7 +107,8 @@ def test_the_overview_follows_the_chain_by_itself(system: WholeSystem, page: Pag
     system.wait_for_blocks(2)
     page.wait_for_function("before => Number(document.getElementById('height').textContent) >= before + 2", arg=before)
     expect(page.locator("#rate")).not_to_have_text("-")
-    # what somebody is on with the keyboard is not taken away
+
+    # Content that has the keyboard focus is not replaced.
     link = page.locator("#live td a").first
     link.focus()
     held, name = int(page.inner_text("#height")), link.inner_text()
@@ -116,6 +117,7 @@ def test_the_overview_follows_the_chain_by_itself(system: WholeSystem, page: Pag
         "async held => (await (await fetch('/blocks.csv')).text()).split('\\n').length > held + 3", arg=held
     )
     assert page.evaluate("document.activeElement.textContent") == name
+
     page.evaluate("document.activeElement.blur()")
     page.wait_for_function("held => Number(document.getElementById('height').textContent) > held", arg=held)
 
@@ -151,7 +153,7 @@ def test_bytes_that_are_not_those_that_were_sealed_are_broken(page: Page, part: 
 
 
 @pytest.mark.parametrize("field", ["parent", "height", "model", "metric", "row"])
-def test_a_page_that_shows_something_else_than_the_bytes_is_broken(page: Page, field: str) -> None:
+def test_a_page_that_differs_from_the_signed_bytes_is_broken(page: Page, field: str) -> None:
     def forge(route: Route) -> None:
         answer = route.fetch()
         attribute = {"metric": 'data-millionths="metric">', "row": '<td class="n">'}.get(
@@ -219,29 +221,32 @@ def test_files_can_be_downloaded(system: WholeSystem, page: Page, tmp_path: Path
     started.value.save_as(file)
     rows = list(csv.DictReader(file.open()))
     assert rows[2]["model"] == read_block(system, 3).header.model.hex()
+
     newest = len(rows)
     page.goto(f"/blocks/{newest}")
     with page.expect_download() as started:
         page.get_by_role("link", name="manifest").click()
     manifest = json.loads(Path(started.value.path()).read_text())
     assert manifest["height"] == newest
+
     with page.expect_download() as started:
         page.get_by_role("link", name="safetensors").click()
     name = started.value.suggested_filename
     # the manifest has the digest of the file that is made with it
     assert manifest["files"][name] == hashlib.sha256(Path(started.value.path()).read_bytes()).hexdigest()
+
     page.goto("/training")
     page.set_input_files("#other", file)
     expect(page.locator("#compared svg")).to_have_count(2)
 
 
-def test_the_light_client_runs_and_holds(page: Page) -> None:
+def test_the_light_client_verifies_the_chain(page: Page) -> None:
     page.goto("/verify")
     page.get_by_role("button", name="Verify").click()
     expect(page.locator("#progress")).to_contain_text("Valid.")
 
 
-def test_a_lost_ledger_and_a_lost_explorer_are_seen_and_so_is_their_return(system: WholeSystem, page: Page) -> None:
+def test_the_page_shows_when_ledger_or_explorer_fail_and_recover(system: WholeSystem, page: Page) -> None:
     page.goto("/")
     for victim, words in (("ledger-0", "Reconnecting"), ("explorer-0", "Disconnected")):
         expect(page.locator("#connection.good")).to_contain_text("Live")
@@ -256,18 +261,20 @@ def test_a_lost_ledger_and_a_lost_explorer_are_seen_and_so_is_their_return(syste
 
 
 def test_a_block_that_was_forged_in_redis_is_broken(system: WholeSystem, page: Page) -> None:
-    """Whoever can write Redis can change what ledgers tell, and cannot make anybody believe it (CHAIN-6)."""
+    """An attacker with access to Redis can change what ledgers serve, but no viewer accepts it (CHAIN-6)."""
     page.goto(f"/blocks/{FORGED}")
     expect(page.locator("#checks.good")).to_be_visible()
+
     client = RedisClient(RedisSettings.from_url(system.plan.redis, get_prefix(load_genesis(system.root))))
     key = client.key("block", FORGED)
     before = client.call("GET", key)
     entry = decode(_Entry, before[32:])
     header = dataclasses.replace(entry.block.header, metric=999_999)
     data = encode(dataclasses.replace(entry, block=dataclasses.replace(entry.block, header=header)))
+
     try:
         client.call("SET", key, sha256(data).digest() + data)
-        page.wait_for_timeout(5_100)  # what an explorer keeps of a block is as old as that
+        page.wait_for_timeout(5_100)  # until the explorer's cache of blocks has expired
         page.reload()
         expect(page.locator("#defect")).to_contain_text("CHAIN-6")
         expect(page.locator("#checks.bad")).to_contain_text("the seals belong to another header")

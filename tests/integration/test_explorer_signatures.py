@@ -101,28 +101,28 @@ def craft(seed: bytes, nonce: int, torsion: bytes | None, message: bytes) -> byt
 
 
 def list_cases() -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Good signatures, and such as somebody might try."""
+    """Good signatures, and those that a forger might try."""
     yield from ((bytes.fromhex(key), bytes.fromhex(text), bytes.fromhex(actual)) for key, text, actual in RFC_8032)
     chance = random.Random(8032)
     for length in (0, 1, 110, 111, 112, 150, 300):
         seed, message = chance.randbytes(32), chance.randbytes(length)
-        who = Identity.from_seed(seed)
-        good = who.sign(message)
-        yield who.public_key, message, good
-        yield who.public_key, message + b"x", good
+        signer = Identity.from_seed(seed)
+        good = signer.sign(message)
+        yield signer.public_key, message, good
+        yield signer.public_key, message + b"x", good
         place = chance.randrange(64)
         yield (
-            who.public_key,
+            signer.public_key,
             message,
             good[:place] + bytes([good[place] ^ 1 << chance.randrange(8)]) + good[place + 1 :],
         )
-        yield who.public_key, message, good[:32] + little(int.from_bytes(good[32:], "little") + ORDER)
+        yield signer.public_key, message, good[:32] + little(int.from_bytes(good[32:], "little") + ORDER)
         yield Identity.from_seed(chance.randbytes(32)).public_key, message, good
         for nonce, torsion in ((5, None), (5, TORSION), (0, None), (0, TORSION)):
-            yield who.public_key, message, craft(seed, nonce, torsion, message)
+            yield signer.public_key, message, craft(seed, nonce, torsion, message)
 
 
-def test_signatures_are_those_that_the_library_takes(page: Page) -> None:
+def test_the_browser_accepts_the_same_signatures_as_the_library(page: Page) -> None:
     """WIRE-9: RFC 8032's vectors, our own signer's, and S beyond the order, R with torsion, R of small order."""
     cases = list(list_cases())
     expected = [verify_signature(*case) for case in cases]
@@ -143,7 +143,7 @@ def is_admitted(key: bytes) -> bool:
 
 def test_keys_are_those_that_may_be_admitted(viewer: Viewer, browser: Browser) -> None:
     """WIRE-13: not reduced, not on the curve, of small order, or outside the subgroup."""
-    good = [who.public_key for who in identities("validator", 4)]
+    good = [signer.public_key for signer in identities("validator", 4)]
     prime = 2**255 - 19
     odd = [little(number) for number in (0, 1, 2, 3, prime - 1, prime, prime + 1, 2**255 - 1, 2**255, 2**255 + 1)]
     mixed = [crypto_core_ed25519_add(key, TORSION) for key in good]
@@ -166,10 +166,10 @@ def test_a_block_and_an_update_are_verified_by_a_quorum_s_signatures(viewer: Vie
     expect(page.locator("#checks.good")).to_contain_text("3 of 4 validators signed it (3 must)")
 
 
-def reseal(block: Block, who: list[Identity], **changes: Any) -> Block:
+def reseal(block: Block, signers: list[Identity], **changes: Any) -> Block:
     digest = compute_header_digest(block.header)
-    seals = [Seal(block.header.chain, key.public_key, block.height, digest) for key in who]
-    signed = [sign(dataclasses.replace(seal, **changes), key) for seal, key in zip(seals, who, strict=True)]
+    seals = [Seal(block.header.chain, key.public_key, block.height, digest) for key in signers]
+    signed = [sign(dataclasses.replace(seal, **changes), key) for seal, key in zip(seals, signers, strict=True)]
     return dataclasses.replace(block, certificate=tuple(signed))
 
 
@@ -185,8 +185,8 @@ def take_another_s_signature(block: Block) -> Block:
     return dataclasses.replace(block, certificate=(stolen, second, *others))
 
 
-def sort_keys(who: list[Identity]) -> list[Identity]:
-    return sorted(who, key=lambda identity: identity.public_key)
+def sort_keys(signers: list[Identity]) -> list[Identity]:
+    return sorted(signers, key=lambda identity: identity.public_key)
 
 
 LIES: dict[str, tuple[Callable[[Block], Block], str]] = {
@@ -222,14 +222,14 @@ def test_a_certificate_that_no_quorum_signed_is_broken(viewer: Viewer, page: Pag
 
 def test_a_genesis_with_other_validators_is_not_the_chain_s(viewer: Viewer, page: Page) -> None:
     genesis = dataclasses.replace(
-        viewer.simulation.chain.genesis, validators=tuple(who.public_key for who in identities("stranger", 4))
+        viewer.simulation.chain.genesis, validators=tuple(signer.public_key for signer in identities("stranger", 4))
     )
     page.route("**/genesis", lambda route: route.fulfill(body=encode(genesis)))
     page.goto("/blocks/3")
     expect(page.locator("#checks.bad")).to_contain_text("not to the chain's id")
 
 
-def test_a_foot_with_another_chain_s_id_is_broken(viewer: Viewer, page: Page) -> None:
+def test_a_footer_with_another_chain_s_id_is_broken(viewer: Viewer, page: Page) -> None:
     """People compare that id with what validators say."""
 
     def forge(route: Route) -> None:
@@ -243,11 +243,13 @@ def test_a_foot_with_another_chain_s_id_is_broken(viewer: Viewer, page: Page) ->
 
 
 @pytest.mark.slow
-def test_a_hundred_validators_leave_the_page_its_turns(viewer: Viewer, page: Page) -> None:
+def test_checking_a_hundred_validators_does_not_block_the_page(viewer: Viewer, page: Page) -> None:
     chain = Chain(validators=100)
     header = dataclasses.replace(chain.state.head.header, height=7)
-    digest, who = compute_header_digest(header), sort_keys(chain.validators)[: chain.state.quorum]
-    seals = [sign(Seal(header.chain, key.public_key, 7, digest), key) for key in who]
+    digest = compute_header_digest(header)
+    signers = sort_keys(chain.validators)[: chain.state.quorum]
+    seals = [sign(Seal(header.chain, signer.public_key, 7, digest), signer) for signer in signers]
+
     page.goto("/blocks/3")
     actual, turns = page.evaluate(
         """async ([header, digest, genesis, seals]) => {
@@ -267,5 +269,6 @@ def test_a_hundred_validators_leave_the_page_its_turns(viewer: Viewer, page: Pag
             [encode(seal).hex() for seal in seals],
         ],
     )
+
     assert actual == {"signed": 67, "quorum": 67, "total": 100}
     assert turns > 3

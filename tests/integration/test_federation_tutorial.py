@@ -34,6 +34,7 @@ def follow(sites, kafka_address):
     first = find_free_ports(8)
     outputs = {}
     federation = ""
+
     for written in list_commands("federation")[2:]:
         command = written.replace("localhost:9092", kafka_address).replace(" ID", f" {federation}")
         command = re.sub(r"localhost:7(\d)00", lambda match: f"localhost:{first + 2 * int(match[1]) - 2}", command)
@@ -43,12 +44,14 @@ def follow(sites, kafka_address):
             sites.run("flobc study approve laboratory --dir coast", answer="yes")
         if command.startswith("flobc study propose mortality"):
             command += " --rounds 8"
+
         if started := re.fullmatch(r"(flobc site run (\w+) .*) 2>\S+ &", command):
             sites.start(started[2], started[1])
             continue
         if answered := re.match(r"flobc study (?:approve|decline) (\w+) .*--dir (\w+)", command):
             sites.wait_for(answered[2], answered[1])
         outputs[written] = sites.run(command, answer="yes")
+
         if command.startswith("python tutorial_data.py"):
             for path in (sites.folder / "cohort").iterdir():
                 path.write_text(path.read_text() + PLANTED)
@@ -103,7 +106,7 @@ def test_a_site_that_only_measures_and_one_that_declines(tutorial):
 
 
 @pytest.mark.parametrize(("study", "names"), [("mortality", SITES), ("external", ["coast"])])
-def test_the_reports_have_the_figures_of_the_delivered_model(tutorial, study, names):
+def test_the_reports_have_the_metrics_of_the_delivered_model(tutorial, study, names):
     """STUDY-20."""
     folder = tutorial[0].folder
     model = ExportedModel(folder / "mortality/model")

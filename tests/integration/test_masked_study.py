@@ -39,6 +39,7 @@ def test_a_study_finishes_without_a_killed_site_and_anyone_recomputes_its_models
     port = find_free_ports(2 * len(SITES))
     (tmp_path / "code").mkdir()
     (tmp_path / "code" / "task.py").write_text((ROOT / "examples" / "numpy_task.py").read_text() + GATED)
+
     with running_sites(tmp_path) as sites:
         for number, name in enumerate(SITES):
             (tmp_path / "data" / name).mkdir(parents=True)
@@ -47,12 +48,14 @@ def test_a_study_finishes_without_a_killed_site_and_anyone_recomputes_its_models
         identifier = sites.ask(f"flobc federation new trial */*.card --kafka {kafka_address}")["id"]
         for name in SITES:
             sites.start(name, f"flobc site run {name} --federation trial.json --id {identifier}")
+
         terms = f"--dataset patients --rounds {ROUNDS} --round-timeout 15s --purpose Hide --dir north"
         terms += " --keep-updates --min-validators 4 --min-sites 3"
         digest = sites.ask(f"flobc study propose hidden code/task.py --secure-aggregation {terms}")["digest"]
         sites.wait_for("west", "hidden")
         review = " ".join(sites.run("flobc study show hidden --dir west").split())
         assert "two sums of this study can reveal a site's update, because a sum may lack a site" in review
+
         for name in SITES:
             sites.wait_for(name, "hidden")
             sites.run(f"flobc study approve hidden --digest {digest} --dir {name}")

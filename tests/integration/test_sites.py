@@ -74,6 +74,7 @@ def federation(tmp_path_factory):
     folder = tmp_path_factory.mktemp("federation")
     kafka = start_secure_kafka(folder / "kafka", build_authority(folder / "authority"), SITES)
     port = find_free_ports(2 * len(SITES))
+
     try:
         kafka.allow("", {"site": SITES})
         with running_sites(folder) as sites:
@@ -86,10 +87,12 @@ def federation(tmp_path_factory):
                 sites.run(
                     f"flobc site init {name} {datasets} --address {host}:{port + 2 * number} --approve without-code"
                 )
+
             bootstrap = kafka.address.replace("127.0.0.1", "localhost")  # not the address that Kafka advertises
             made = sites.ask(
                 f"flobc federation new trial */*.card --kafka sasl_ssl://{bootstrap} --kafka-ca {kafka.ca}"
             )
+
             for name in SITES:
                 secrets = {"FLOBC_KAFKA_PASSWORD": kafka.passwords[name], "SITE_ONLY": "1"}
                 sites.start(name, f"flobc site run {name} --federation trial.json --id {made['id']}", secrets)
@@ -146,8 +149,10 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     assert [problem[: len(refusal)] for problem in sites.read("south").problems] == [refusal]
     assert f"studies may connect to '{kafka.address}'" in (folder / "south.log").read_text()
     assert refusal in " ".join(sites.run("flobc doctor --dir south", code=1).split())
+
     explorer = sites.wait_for("south", "probe", lambda view: view.progress.explorer).progress.explorer
     wait_until(lambda: is_serving(explorer), "The explorer's answer outside its sandbox")
+
     card = json.loads((folder / "south" / "south.card").read_text())
     with socket.create_connection(("127.0.0.1", port + 2)) as connection:
         context = ssl.create_default_context(cadata=card["certificate"])
@@ -163,6 +168,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
     wait_until(lambda: {each.state for each in sites.read("south").members.values()} == {"online"}, "STUDY-24")
     sites.processes["south"].kill()
     assert "south does not run" in sites.run("flobc doctor --dir south", code=1)
+
     with KafkaTopic(kafka.build_settings("west"), get_board_name(bytes.fromhex(identifier))) as board:
         genuine = []
         wait_until(lambda: genuine.extend(board.read(0.1)) or genuine)
@@ -170,6 +176,7 @@ def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation, ot
         for garbage in (b"garbage", record, record[:-1] + bytes([record[-1] ^ 1]), bytes(1_000_001)):
             board.append(b"", garbage).result()
     (folder / "data/south/patients/rows.txt").write_text("other patients")
+
     sites.start("south")
     assert json.loads((folder / "south" / "state.json").read_text()) == before
     assert sites.read("south").ignored == {"malformed": 1, "replayed": 1, "forged": 1, "oversized": 1}
@@ -201,6 +208,7 @@ def test_a_budget_holds_across_studies(federation):
     before, _, after = policy.read_text().rpartition("# epsilon: 8")
     policy.write_text(f"{before}epsilon: 4{after}")
     wait_until(lambda: sites.read("west").datasets["genomes"].budget == 4)
+
     terms = "synthetic --dataset genomes --rounds 3 --round-timeout 1h --dp-epsilon 3 --purpose Private --dir north"
     sites.run("flobc run synthetic --rounds 1 --trainers 2 --validators 1 --workers 1 --dir run")
     sites.run("flobc model export run --out earlier")
@@ -209,6 +217,7 @@ def test_a_budget_holds_across_studies(federation):
         sites.wait_for(name, "first")
         sites.run(f"flobc study approve first --digest {digest} --dir {name}")
     sites.run("flobc study export first --out first --wait --dir north")
+
     earlier = json.loads((sites.folder / "earlier/flobc.json").read_text())["model_digest"]
     assert load_genesis_file(sites.folder / "first/model/genesis").initial_model.hex() == earlier
     assert sites.wait_for("west", "first", lambda view: view.files).validators == ("north", "south")
@@ -257,10 +266,12 @@ def test_a_script_runs_in_a_study_as_each_site_chooses(federation, names):
     (folder / "train.py").write_text(SCRIPT)
     for number, data in enumerate(("public", *(f"data/{name}/patients" for name in names)), 1):
         (folder / data / "size.txt").write_text(str(100 * number))
+
     launchers = {"north": "env CUDA_VISIBLE_DEVICES=7 python", "south": "torchrun --standalone --nproc-per-node 2"}
     for name, launcher in launchers.items():
         policy = folder / name / "site.yaml"
         policy.write_text(json.dumps(yaml.safe_load(policy.read_text()) | {"trainer": {"launcher": launcher}}))
+
     terms = f"--data public --sites {','.join(names)} --dataset patients --rounds 5 --round-timeout 1h --purpose Own"
     digest = sites.ask(f"flobc study propose {study} 'script:train.py {{data}}/size.txt' {terms} --dir north")["digest"]
     for name in names:

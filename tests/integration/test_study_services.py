@@ -1,4 +1,4 @@
-"""STUDY-12 with the real programs, Kafka and Redis: FLOBC_STUDY is all that they are told about the study."""
+"""STUDY-12 with the real programs, Kafka and Redis: FLOBC_STUDY is all that they know about the study."""
 
 import json
 import os
@@ -65,12 +65,14 @@ def test_services_run_a_study(tmp_path, kafka_address, redis_address, capsys):
         for index, name in enumerate(CONSENTED):
             start("validator", name, index=index, listen=validators[index])
             start("trainer", name, index=index)
+
         for role, name in ((role, name) for role in ("trainer", "validator") for name in CONSENTED):
             log = tmp_path / f"{role}-{name}.log"
             wait_until(lambda log=log: f"has the {ROUNDS} planned blocks" in log.read_text(), f"The end of {log.stem}")
             assert f"this is {role} {name} of the study relapse" in log.read_text()
         wait_until(lambda: "Finished" in httpx.get(f"http://{explorer}").text, "The explorer's last block")
         assert main(["model", "export", ledger, "--out", str(tmp_path / "model")]) == 0
+
     capsys.readouterr()
     assert main(["verify", str(tmp_path / "model"), "--federation", FEDERATION.id.hex(), "--json"]) == 0
     trainers = json.loads(capsys.readouterr().out)["trainers"]

@@ -39,7 +39,7 @@ def open_browser() -> Iterator[Browser]:
 
 @contextmanager
 def open_page(browser: Browser, address: str) -> Iterator[tuple[Page, list[str]]]:
-    """A page, and what its console complains of; addresses are of that server."""
+    """Yield a page whose paths are relative to ``address``, and the errors in its console."""
     context = browser.new_context(base_url=address, viewport=DESK, accept_downloads=True)
     page = context.new_page()
     complaints: list[str] = []
@@ -52,6 +52,6 @@ def open_page(browser: Browser, address: str) -> Iterator[tuple[Page, list[str]]
 
 
 def list_serious_findings(page: Page) -> list[str]:
-    """What axe calls serious or worse."""
+    """Return the accessibility findings that axe rates as serious or worse."""
     actual = Axe().run(page).response["violations"]
     return [f"{item['id']}: {item['nodes'][0]['html'][:120]}" for item in actual if item["impact"] in SERIOUS]

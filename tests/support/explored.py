@@ -1,4 +1,4 @@
-"""A made chain that a real ledger serves and a real explorer shows; it grows, lies and goes away as a test says."""
+"""A made chain that a real ledger serves and a real explorer shows; a test makes it grow, lie and fail."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ from tests.support.waiting import PATIENCE_S
 
 HOSTILE = "<script>alert(1)</script><img src=x onerror=alert(2)>\"'&{{7*7}}"
 CLAIMS = {"num_examples": 2**64 - 1}
-"""What a trainer writes into a header is its own word."""
+"""A trainer can claim any number in its update's header."""
 LAST_MODEL = 59
 """From this height on the model stays as it is."""
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)
 
 
 class LyingBlocks(MemoryBlocks):
-    """Blocks of which some are told differently from what was stored."""
+    """Blocks of which some are served with changes, or not at all."""
 
     def __init__(self, genesis_header_digest: bytes) -> None:
         super().__init__(genesis_header_digest)
@@ -58,7 +58,7 @@ class LyingBlocks(MemoryBlocks):
 
 
 class AskedModels(MemoryModels):
-    """Models that note which of them are asked for, and give none before they may."""
+    """Records which models are requested, and holds each answer until ``may_answer`` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -94,7 +94,7 @@ class ExploredChain:
         self.address = "127.0.0.1:0"
 
     def grow(self, count: int = 1) -> None:
-        """Make and store so many blocks."""
+        """Make and store this many blocks."""
         for _ in range(count):
             block, state = self._play_round()
             self.states.put(block.header.state, state)
@@ -103,7 +103,7 @@ class ExploredChain:
                 self.server.notify(block.height)
 
     def prune(self) -> int:
-        """Delete all blocks before the newest checkpoint; its height."""
+        """Delete all blocks before the newest checkpoint, and return its height."""
         keeper = CheckpointKeeper()
         for offset, step in enumerate(fold_log(build_initial_state(self.chain.genesis), self.chain.log), 1):
             keeper.take(step, offset)
@@ -120,7 +120,7 @@ class ExploredChain:
         self.address = self.server.start(self.address)
 
     def shut(self) -> None:
-        """Serve no more."""
+        """Stop serving."""
         if self.server is not None:
             self.server.stop(0)
             self.server = None
@@ -129,6 +129,7 @@ class ExploredChain:
         chain, height = self.chain, self.chain.state.height + 1
         for validator in range(4):
             chain.report(validator, loss=2_000_000 // height, metric=900_000 - 700_000 // height)
+
         updates = [chain.update(trainer, **CLAIMS) for trainer in range(4)]
         chain.faults(updates[3], Fault.NON_FINITE, Fault.NON_FINITE, Fault.NON_FINITE)
         chain.votes(updates[2], -300_000, -310_000, -290_000)
@@ -137,6 +138,7 @@ class ExploredChain:
             chain.votes(updates[0], 100_000, 120_000, 80_000)
         while chain.state.closed is None:
             chain.expire()
+
         state = encode(chain.state.core)
         model = np.full(4, min(height, LAST_MODEL), dtype=np.float32)
         actual = compute_model_digest(model, MODEL.chunk_size)
@@ -145,7 +147,7 @@ class ExploredChain:
 
 
 class Viewer:
-    """An explorer on a port of its own, and somebody who reads its pages."""
+    """An explorer on a port of its own, and a client that reads its pages."""
 
     def __init__(
         self, simulation: ExploredChain, is_trusted: bool = True, meter: Meter = SILENCE, directory: Path | None = None
@@ -178,7 +180,7 @@ class Viewer:
 
 @contextmanager
 def explored(blocks: int, meter: Meter = SILENCE, **changes: Any) -> Iterator[Viewer]:
-    """A chain of so many blocks, all of them indexed."""
+    """A chain of this many blocks, all of them indexed."""
     simulation = ExploredChain(**changes)
     simulation.grow(blocks)
     simulation.open()

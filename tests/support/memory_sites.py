@@ -206,18 +206,17 @@ class MemorySites(dict):
 
     def _wait_for_links(self):
         def has_caught_up(link, records):
-            return link.is_idle and link.board is not None and link.position == records
+            return link.is_idle and link.board is not None and link.position == records and not link.problem
 
         def have_read():
             if self.is_away:
                 return all(site.link.problem for site in self.values())
+
             is_idle = all(site.link.is_idle for site in self.values())
             if not is_idle:  # a link sends between two reads
                 self.broker.interrupt_reads()
             records = self.broker.open("board").ends()[0]
-            return is_idle and all(
-                has_caught_up(site.link, records) and not site.link.problem for site in self.values()
-            )
+            return is_idle and all(has_caught_up(site.link, records) for site in self.values())
 
         wait_until(have_read)
 

@@ -40,7 +40,7 @@ def require_programs() -> None:
 
 
 def find_free_ports(count: int) -> int:
-    """Return the first of so many consecutive free ports."""
+    """Return the first of this many consecutive free ports."""
     while True:
         first = random.SystemRandom().randrange(*_PORTS)
         with suppress(OSError), ExitStack() as probes:

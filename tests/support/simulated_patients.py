@@ -31,6 +31,7 @@ def draw_outcomes(kind, patients, strength, generator, rows=1):
     shape = (3,) if kind == "classes" else ()
     score = share(generator.normal, *shape)
     scores = [score, 0.8 * score + 0.6 * share(generator.normal, *shape)]
+
     if kind == "binary":
         observed = (strength * score - 1 + share(generator.logistic) > 0).astype(int)
         scores = [np.stack([0 * each, each - 1], 1) for each in scores]
@@ -42,6 +43,7 @@ def draw_outcomes(kind, patients, strength, generator, rows=1):
         times = share(generator.exponential) / np.exp(strength * score)
         ends = share(generator.exponential)
         observed = np.stack([np.minimum(times, ends).round(2), times < ends], 1)
+
     model, alone = (Outcomes("classes" if kind == "binary" else kind, each, observed) for each in scores)
     return model, alone, persons
 
@@ -52,7 +54,7 @@ def draw_performance(kind, patients, strength, generator, rows=1):
 
 
 def draw_figures(kind, patients, strength=1.0, seed=0, others=(50, 50)):
-    """Return a site's exact figures. ``others`` are its training patients without and with the event."""
+    """Return a site's exact statistics. ``others`` are its training patients without and with the event."""
     generator = np.random.default_rng(seed)
     measured = draw_performance(kind, patients, strength, generator)
     total = patients + sum(others)
@@ -75,13 +77,17 @@ def release_outcomes(outcomes, inputs=None):
     codes = {} if inputs is None else {f"x{place}": each for place, each in enumerate(inputs.T)}
     columns = tuple(Column(name, "category", values=tuple("abcdef"[: each.max() + 1])) for name, each in codes.items())
     label = Label("y", () if is_number else ("no", "yes", "maybe")[: outcomes.predicted.shape[1]])
+
+    if is_number:
+        outcome = describe_numbers("y", outcomes.observed, 5)
+    else:
+        outcome = describe_classes("y", label.classes, outcomes.observed, persons)
+
     figures = SiteFigures(
         rows="all",
         min_patients=5,
         flow=Flow(patients=len(persons), train=0, validation=0, test=len(persons)),
-        outcome=describe_numbers("y", outcomes.observed, 5)
-        if is_number
-        else describe_classes("y", label.classes, outcomes.observed, persons),
+        outcome=outcome,
         columns=tuple(describe_classes(each.name, each.values, codes[each.name], persons) for each in columns),
         expected_events=estimate_expected_events(outcomes, persons),
         **{"withheld" if isinstance(found, str) else "performance": found},

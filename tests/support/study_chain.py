@@ -1,4 +1,4 @@
-"""Turn a seeded's chain into a study of east, north and south. West is invited, but does not answer."""
+"""Turn a prepared chain into a study of east, north and south. West is invited, but does not answer."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -23,7 +23,7 @@ ROUNDS = 3
 
 
 def start_study(seeded: PreparedChain, **changes) -> tuple[PreparedChain, ServiceChain]:
-    """Return the seeded with the study's genesis and keys, in the order of ``CONSENTED``, and the study's chain."""
+    """Return ``seeded`` with the study's genesis and keys, in the order of ``CONSENTED``, and the study's chain."""
     sites = Sites()
     genesis = replace(seeded.genesis, trainers=(), validators=(), names={})
     changes = {"files": CODE, "rounds": ROUNDS, "min_sites": genesis.params.sync.min_updates, **changes}

@@ -41,14 +41,26 @@ export const isClip = (shown, clip) => isWeight(shown, (clip * WEIGHT_ONE) / FAC
 export const isLoss = (shown, loss) => Math.abs(Number(shown) - loss) <= 0.00001 * Math.abs(loss);
 
 class Reader {
-  constructor(data) { this.data = data; this.view = new DataView(data.buffer, data.byteOffset, data.length); this.offset = 0; }
+  constructor(data) {
+    this.data = data;
+    this.view = new DataView(data.buffer, data.byteOffset, data.length);
+    this.offset = 0;
+  }
+
+  // Advance by `size` bytes, and return where they begin.
   move(size) {
     const start = this.offset;
     if (start + size > this.data.length) throw new Error("the bytes end too early");
     this.offset += size;
     return start;
   }
-  digest() { const start = this.move(32); return bytesToHex(this.data.subarray(start, start + 32)); }
+
+  bytes(size) {
+    const start = this.move(size);
+    return this.data.subarray(start, start + size);
+  }
+
+  digest() { return bytesToHex(this.bytes(32)); }
   u8() { return this.view.getUint8(this.move(1)); }
   u16() { return this.view.getUint16(this.move(2)); }
   u32() { return this.view.getUint32(this.move(4)); }
@@ -57,10 +69,20 @@ class Reader {
   skipList(itemBytes) { this.move(itemBytes * this.u32()); }
   u64() { return this.view.getBigUint64(this.move(8)).toString(); }
   optionalI64() { return this.u8() ? this.view.getBigInt64(this.move(8)).toString() : null; }
-  signature() { const start = this.move(64); return bytesToHex(this.data.subarray(start, start + 64)); }
-  text() { const size = this.u32(), start = this.move(size); return new TextDecoder().decode(this.data.subarray(start, start + size)); }
-  digests() { const found = []; for (let left = this.u32(); left > 0; left--) found.push(this.digest()); return found; }
-  end(value) { if (this.offset !== this.data.length) throw new Error("there are extra bytes at the end"); return value; }
+  signature() { return bytesToHex(this.bytes(64)); }
+  text() { return new TextDecoder().decode(this.bytes(this.u32())); }
+
+  digests() {
+    const digests = [];
+    for (let left = this.u32(); left > 0; left--) digests.push(this.digest());
+    return digests;
+  }
+
+  // Return `value` if all bytes are read.
+  end(value) {
+    if (this.offset !== this.data.length) throw new Error("there are extra bytes at the end");
+    return value;
+  }
 }
 
 export function readHeader(hex) {

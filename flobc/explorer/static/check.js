@@ -143,9 +143,11 @@ async function check() {
   const { kind, bytes } = document.getElementById("checks").dataset;
   mark("", "Checking in your browser", "…");
   try {
-    const [found, genesis] = await Promise.all([get(bytes), get("/genesis")]);
-    const data = new Uint8Array(await genesis.arrayBuffer());
-    mark("good", "Verified in your browser:", `${await (kind === "block" ? checkBlock : checkUpdate)(await found.json(), data)}.`);
+    const [bytesResponse, genesisResponse] = await Promise.all([get(bytes), get("/genesis")]);
+    const genesis = new Uint8Array(await genesisResponse.arrayBuffer());
+    const checkPage = kind === "block" ? checkBlock : checkUpdate;
+    const sentence = await checkPage(await bytesResponse.json(), genesis);
+    mark("good", "Verified in your browser:", `${sentence}.`);
   } catch (error) {
     if (error instanceof TypeError) mark("", "Not checked:", "the bytes cannot be fetched; reload the page.");
     else mark("bad", "BROKEN:", `${error.message}.`);

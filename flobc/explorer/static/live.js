@@ -6,7 +6,7 @@ const title = document.title;
 let waiting = null;
 let height = null;
 
-function say(kind, sentence) {
+function showConnection(kind, sentence) {
   if (connection.textContent === sentence) return;
   connection.className = `connection ${kind}`;
   connection.textContent = sentence;
@@ -25,9 +25,9 @@ function take(event) {
   const { html, condition, height: newest } = JSON.parse(event.data);
   waiting = html;
   show();
-  if (condition === "live") say("good", "Live: this page follows the chain.");
-  else if (condition === "reconnecting") say("bad", "Reconnecting: the explorer has lost its ledger.");
-  else say("", "Catching up with the chain …");
+  if (condition === "live") showConnection("good", "Live: this page follows the chain.");
+  else if (condition === "reconnecting") showConnection("bad", "Reconnecting: the explorer has lost its ledger.");
+  else showConnection("", "Catching up with the chain …");
   document.title = height !== null && newest !== height ? `${newest} · ${title}` : document.title;
   height = newest;
 }
@@ -36,7 +36,7 @@ function follow() {
   const events = new EventSource("/events");
   events.onmessage = take;
   events.onerror = () => {
-    say("bad", "Disconnected: trying to reach the explorer again …");
+    showConnection("bad", "Disconnected: trying to reach the explorer again …");
     // browsers do not reconnect after an error response
     if (events.readyState === EventSource.CLOSED) setTimeout(follow, 3000);
   };
@@ -45,5 +45,5 @@ function follow() {
 
 live.addEventListener("focusout", () => setTimeout(show));
 addEventListener("pageshow", (event) => { if (event.persisted) follow(); });
-say("", "Connecting …");
+showConnection("", "Connecting …");
 follow();

@@ -8,7 +8,7 @@ import { hexToBytes } from "./vendor/noble-hashes/utils.js";
 const SIGNATURE_BYTES = 64;
 const BUSY_MS = 12;  // checking pauses after this time, so that the page still responds with a hundred signatures
 
-const rest = () => new Promise((go) => setTimeout(go));
+const yieldToBrowser = () => new Promise((resolve) => setTimeout(resolve));
 
 // Return a chain's validators from its encoded genesis. Throws if the genesis belongs to another chain.
 export function readMembers(genesis, chain) {
@@ -52,7 +52,7 @@ export async function checkCertificate(header, digest, seals, validators) {
     if (!isValidKey(key)) throw new Error(`the key of ${name} is not a valid key`);
     if (!(await verify(key, message, hexToBytes(seal.signature)))) throw new Error(`the seal of ${name} is forged: its signature is invalid`);
     if (performance.now() - start > BUSY_MS) {
-      await rest();
+      await yieldToBrowser();
       start = performance.now();
     }
   }

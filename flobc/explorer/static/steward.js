@@ -6,7 +6,7 @@ const main = document.getElementById("main");
 const connection = document.getElementById("connection");
 let shown = main.innerHTML;
 
-function say(kind, sentence) {
+function showConnection(kind, sentence) {
   if (connection.textContent === sentence) return;
   connection.className = `connection ${kind}`;
   connection.textContent = sentence;
@@ -44,9 +44,9 @@ async function follow() {
     if (fresh === null && response.ok) return location.reload(); // results have replaced an error
     if (fresh.innerHTML !== shown) show(fresh);
     document.title = page.title;
-    say("", "This page updates itself.");
+    showConnection("", "This page updates itself.");
   } catch {
-    say("bad", "Disconnected, so this may be out of date. Does flobc explorer still run?");
+    showConnection("bad", "Disconnected, so this may be out of date. Does flobc explorer still run?");
   }
   setTimeout(follow, POLL_MS);
 }

@@ -1,4 +1,4 @@
-"""Charts that people can read: round ticks, all points inside, and words for who cannot see them."""
+"""Charts that people can read: round ticks, all points inside, and a description for screen readers."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ def test_ticks_are_few_and_reach_over_the_range(low: float, span: float) -> None
     assert 2 <= len(ticks) <= 8
 
 
-def test_a_chart_is_told_in_words_and_its_names_are_escaped() -> None:
+def test_a_chart_has_a_description_and_its_names_are_escaped() -> None:
     text = draw_chart("Accuracy", "share of 1", [Series("<b>", [(1, 0.25), (9, 0.75)])])
     assert "&lt;b&gt; goes from 0.25 at height 1 to 0.75 at height 9" in text
     assert "<b>" not in text
     assert "nothing to draw" in draw_chart("Accuracy", "share of 1", [Series("none", [])])
 
 
-def test_what_differs_by_rounding_is_drawn_flat() -> None:
+def test_values_that_differ_by_rounding_are_drawn_flat() -> None:
     text = draw_chart("Shares", "per cent", [Series("a", [(1, 33.3333), (2, 33.3334)])])
     (first, second) = re.findall(r'points="([^"]*)"', text)[0].split()
     assert abs(float(first.split(",")[1]) - float(second.split(",")[1])) < 1

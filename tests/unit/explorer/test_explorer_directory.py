@@ -1,4 +1,4 @@
-"""An explorer of a run's directory that somebody forged: what stands in it is shown under its place, and as broken."""
+"""An explorer of a forged run's directory shows each block at the height of its file, and marks it as broken."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("height", [1, 2**64 - 1])
-def test_a_block_in_the_place_of_another_is_broken_and_the_chain_goes_on(tmp_path: Path, height: int) -> None:
+def test_a_misplaced_block_is_broken_and_indexing_continues(tmp_path: Path, height: int) -> None:
     """CHAIN-8."""
     explorer = Explorer(open_chain(build_directory(tmp_path / "run", height)), is_trusted=True)
     server = WebServer(explorer)
@@ -83,7 +83,7 @@ def test_a_test_metric_is_shown_if_blocks_state_none(tmp_path: Path) -> None:
         explorer.close()
 
 
-def test_whatever_ends_the_following_is_told_and_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_indexing_error_is_reported_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_indexer, "RETRY_S", 0.01)
     add = Index.add
 

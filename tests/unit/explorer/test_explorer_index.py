@@ -1,4 +1,4 @@
-"""What the index adds up, and that its questions cost the same on a longer chain."""
+"""What the index adds up, and that its queries cost the same on a longer chain."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def chain() -> MadeChain:
 
 
 def build_index(chain: MadeChain, blocks: int) -> Index:
-    """The same block again and again: the index believes what it is handed."""
+    """The same block again and again: the index verifies nothing."""
     index = Index(chain.genesis)
     first = chain.blocks.get(1)
     assert first is not None
@@ -49,7 +49,7 @@ def indices(chain: MadeChain) -> Iterator[tuple[Index, Index]]:
 
 
 def count_steps(index: Index, ask: Callable[[], object]) -> int:
-    """How many hundreds of instructions SQLite takes for a question: a measure that no busy machine changes."""
+    """How many hundreds of instructions SQLite takes for a query: a measure that no busy machine changes."""
     counted = [0]
 
     def count() -> int:
@@ -66,11 +66,12 @@ def count_steps(index: Index, ask: Callable[[], object]) -> int:
     return counted[0]
 
 
-def list_questions(chain: MadeChain, index: Index) -> dict[str, Callable[[], object]]:
+def list_queries(chain: MadeChain, index: Index) -> dict[str, Callable[[], object]]:
     queries = Queries(index)
     queries.read_totals()
     trainer, validator = chain.genesis.trainers[0], chain.genesis.validators[0]
     middle = index.height // 2
+
     return {
         "newest blocks": queries.list_blocks,
         "older blocks": lambda: queries.list_blocks(middle),
@@ -92,9 +93,9 @@ def list_questions(chain: MadeChain, index: Index) -> dict[str, Callable[[], obj
 
 
 @pytest.mark.slow
-def test_no_question_costs_more_on_a_longer_chain(chain: MadeChain, indices: tuple[Index, Index]) -> None:
+def test_no_query_costs_more_on_a_longer_chain(chain: MadeChain, indices: tuple[Index, Index]) -> None:
     short, long = indices
-    on_short, on_long = (list_questions(chain, index) for index in indices)
+    on_short, on_long = (list_queries(chain, index) for index in indices)
     for name, ask in on_short.items():
         before, after = count_steps(short, ask), count_steps(long, on_long[name])
         assert after <= 1.5 * before + 10, f"{name}: {before} and {after} hundred instructions"
@@ -127,12 +128,12 @@ def test_curves_have_few_points_and_the_newest_among_them(indices: tuple[Index, 
         assert heights[0] >= 1
 
 
-def test_a_page_holds_so_many_blocks(indices: tuple[Index, Index]) -> None:
+def test_a_page_has_a_fixed_number_of_blocks(indices: tuple[Index, Index]) -> None:
     page = Queries(indices[1]).list_blocks(LONG // 2)
     assert [row["height"] for row in page.rows] == list(range(LONG // 2 - 1, LONG // 2 - 1 - PAGE, -1))
     assert (page.older, page.newer) == (LONG // 2 - PAGE, LONG // 2 + PAGE)
 
 
-def test_rounds_a_minute_are_counted_over_what_was_seen_to_come(indices: tuple[Index, Index]) -> None:
-    """These blocks came one a second."""
+def test_the_rate_of_rounds_follows_from_arrival_times(indices: tuple[Index, Index]) -> None:
+    """These blocks arrived one second apart."""
     assert Queries(indices[0]).measure_rate() == pytest.approx(60)

@@ -1,4 +1,4 @@
-"""An index that is kept: a later start goes on with it, and what cannot be gone on with is built again."""
+"""A stored index: a later start resumes it, and rebuilds one that is unusable."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ WRONG = -7
 
 
 @contextmanager
-def looking(simulation: ExploredChain, directory: Path) -> Iterator[Viewer]:
-    """An explorer that has taken in the whole chain."""
+def following(simulation: ExploredChain, directory: Path) -> Iterator[Viewer]:
+    """An explorer that has indexed the whole chain."""
     viewer = Viewer(simulation, directory=directory)
     try:
         viewer.wait_for(lambda: viewer.client.get("/readyz").status_code == 200, "readiness")
@@ -49,7 +49,7 @@ def simulation() -> Iterator[ExploredChain]:
 @pytest.fixture
 def kept(simulation: ExploredChain, tmp_path: Path) -> Path:
     """A directory with the index of the whole chain, of which one number is wrong."""
-    with looking(simulation, tmp_path / "index"):
+    with following(simulation, tmp_path / "index"):
         pass
     change(tmp_path / "index", f"UPDATE blocks SET loss = {WRONG} WHERE height = 2")
     return tmp_path / "index"
@@ -67,22 +67,23 @@ def read_loss(viewer: Viewer) -> int:
 
 
 @pytest.mark.slow
-def test_a_later_start_goes_on_where_the_index_ends(simulation: ExploredChain, kept: Path) -> None:
-    """It has its pages before any ledger answers, and sums go on too."""
+def test_a_later_start_resumes_where_the_index_ends(simulation: ExploredChain, kept: Path) -> None:
+    """It has its pages before any ledger answers, and its sums continue too."""
     simulation.shut()
     early = Viewer(simulation, directory=kept)
     assert '"/blocks/5"' in early.get("/").text
     early.close()
+
     simulation.open()
     simulation.grow(2)
-    with looking(simulation, kept) as viewer:
+    with following(simulation, kept) as viewer:
         viewer.wait_for_height(BLOCKS + 2)
         assert read_loss(viewer) == WRONG
         assert viewer.explorer.queries.list_broken() == []
         assert viewer.explorer.queries.read_totals().accepted == sum(
             len(block.accepted) for height in range(1, 8) if (block := simulation.blocks.get(height)) is not None
         )
-        # how fast blocks came while nobody looked is not known
+        # The arrival times of blocks from while no explorer ran are unknown.
         assert viewer.explorer.queries.measure_rate() is None
         assert compute_header_digest(simulation.chain.state.head.header).hex() in viewer.get("/blocks/7").text
 
@@ -109,11 +110,11 @@ def truncate(path: Path) -> None:
     ],
     ids=["empty", "truncated", "garbage", "format", "release", "chain", "no mark", "gap", "defect", "head", "beyond"],
 )
-def test_an_index_that_cannot_be_gone_on_with_is_built_again(
+def test_an_unusable_index_is_rebuilt(
     damage: Callable[[Path], object], simulation: ExploredChain, kept: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     damage(kept / NAME)
-    with looking(simulation, kept) as viewer:
+    with following(simulation, kept) as viewer:
         assert viewer.explorer.index.height == BLOCKS
         assert read_loss(viewer) != WRONG
         assert viewer.explorer.queries.list_broken() == []
@@ -123,8 +124,9 @@ def test_an_index_that_cannot_be_gone_on_with_is_built_again(
             if (block := simulation.blocks.get(height)) is not None
         )
     assert "rebuilding the index" in caplog.text
-    # and the new one is good
-    with looking(simulation, kept):
+
+    # The rebuilt index is usable.
+    with following(simulation, kept):
         assert caplog.text.count("rebuilding the index") == 1
 
 
@@ -150,7 +152,7 @@ def make_abandoned(folder: Path, name: str) -> Path:
     return place
 
 
-def test_what_a_killed_explorer_left_goes_with_the_next_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_explorer_deletes_a_killed_one_s_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     running, young, abandoned = (make_abandoned(tmp_path, name) for name in ("running", "young", "abandoned"))
     os.utime(young / LOCK)
@@ -176,11 +178,11 @@ def test_a_running_explorer_keeps_its_directory(tmp_path: Path, monkeypatch: pyt
     assert not list(tmp_path.iterdir())
 
 
-def test_what_the_ledger_deleted_leaves_the_index(
+def test_pruned_blocks_leave_the_index(
     simulation: ExploredChain, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live_indexer, "FORGET_EVERY", 1)
-    with looking(simulation, tmp_path) as viewer:
+    with following(simulation, tmp_path) as viewer:
         first = simulation.prune()
         simulation.grow()
         actual = viewer.explorer.index.select
@@ -192,14 +194,14 @@ def test_what_the_ledger_deleted_leaves_the_index(
         for page in ("/", "/blocks", f"/blocks/{first}", "/trainers", "/validators"):
             viewer.get(page)
         viewer.get(f"/blocks/{first - 1}", 404)
-    with looking(simulation, tmp_path) as viewer:
-        assert viewer.explorer.index.generation == 0, "it went on with the index"
+    with following(simulation, tmp_path) as viewer:
+        assert viewer.explorer.index.generation == 0, "it resumed the index"
 
 
 def test_an_index_whose_next_block_was_deleted_begins_again(simulation: ExploredChain, kept: Path) -> None:
     simulation.grow(BLOCKS)
     first = simulation.prune()
-    with looking(simulation, kept) as viewer:
+    with following(simulation, kept) as viewer:
         heights = [row["height"] for row in viewer.explorer.index.select("SELECT height FROM blocks ORDER BY height")]
         assert heights == list(range(first, 2 * BLOCKS + 1))
         assert not viewer.explorer.index.select("SELECT * FROM blocks WHERE defect IS NOT NULL")

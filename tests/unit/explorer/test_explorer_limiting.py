@@ -1,4 +1,4 @@
-"""What a stranger may hold open at an explorer: no half-sent request, and so many streams and connections."""
+"""The explorer's limits for clients: on the time for a request, and on the numbers of streams and connections."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def read_until(connection: socket.socket, words: bytes) -> None:
         b"POST /training/compare HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n",
     ],
 )
-def test_who_does_not_send_a_whole_request_in_time_is_hung_up_on(half: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_client_is_disconnected(half: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limiting, "HEAD_S", SHORT_S)
     monkeypatch.setattr(limiting, "BODY_S", SHORT_S)
     with explored(1) as viewer, connect(viewer) as connection:
@@ -60,7 +60,7 @@ def test_who_does_not_send_a_whole_request_in_time_is_hung_up_on(half: bytes, mo
 
 
 @pytest.mark.slow
-def test_a_connection_that_is_kept_and_a_stream_outlive_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_keep_alive_connection_and_a_stream_outlive_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limiting, "HEAD_S", 1.0)  # a busy machine sends late
     with explored(1) as viewer, connect(viewer) as connection:
         connection.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -73,7 +73,7 @@ def test_a_connection_that_is_kept_and_a_stream_outlive_the_deadline(monkeypatch
         read_until(connection, b'"height": 2')
 
 
-def test_streams_are_bounded_by_address_and_come_free_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_streams_are_bounded_by_address_and_released(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limiting, "MAX_STREAMS_EACH", 2)
     with explored(1) as viewer:
         with ExitStack() as streams:
@@ -87,7 +87,7 @@ def test_streams_are_bounded_by_address_and_come_free_again(monkeypatch: pytest.
             viewer.wait_for(lambda: viewer.client.get("/verify/events").status_code == 200, "a seat")
 
 
-def test_streams_are_bounded_in_all() -> None:
+def test_streams_are_bounded_in_total() -> None:
     limiter = limiting.ConnectionLimiter()
     taken = [f"{number % 5}" for number in range(limiting.MAX_STREAMS)]
     assert all(limiter.take(address) for address in taken)
@@ -97,15 +97,15 @@ def test_streams_are_bounded_in_all() -> None:
 
 
 def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some more than are served are told why; all others are hung up on at once."""
+    """The first connections above the limit get status 503; all further ones are closed at once."""
     monkeypatch.setattr(limiting, "MAX_CONNECTIONS", 4)
     monkeypatch.setattr(limiting, "HEAD_S", NEVER_S)
     with explored(1) as viewer, ExitStack() as connections:
         for _ in range(4):
             connections.enter_context(connect(viewer)).sendall(b"GET / HTTP/1.1\r\n")
-        with connect(viewer) as told:
-            told.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            assert read_to_the_end(told).startswith(b"HTTP/1.1 503 ")
+        with connect(viewer) as surplus:
+            surplus.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert read_to_the_end(surplus).startswith(b"HTTP/1.1 503 ")
             for _ in range(2):
                 connections.enter_context(connect(viewer))
             with connect(viewer) as refused:

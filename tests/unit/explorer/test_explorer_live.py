@@ -1,4 +1,4 @@
-"""What viewers see while a chain grows, lies, and while its ledger is away."""
+"""What viewers see while a chain grows, lies, and while its ledger is down."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import NEVER_S, finish, wait_until
 
 
 def read_event(lines: Iterator[str], height: int) -> Any:
-    """The first event that tells of a height."""
+    """Return the first event with at least this height."""
     for line in lines:
         if line.startswith("data: "):
             event = json.loads(line.removeprefix("data: "))
@@ -31,7 +31,7 @@ def read_event(lines: Iterator[str], height: int) -> Any:
     raise AssertionError(f"the stream ended before height {height}")
 
 
-def test_viewers_are_told_of_each_new_block() -> None:
+def test_viewers_get_an_event_for_each_new_block() -> None:
     with explored(2) as viewer:
         with viewer.client.stream("GET", "/events") as answer:
             lines = answer.iter_lines()
@@ -40,7 +40,8 @@ def test_viewers_are_told_of_each_new_block() -> None:
             viewer.simulation.grow()
             assert '"/blocks/3"' in read_event(lines, 3)["html"]
         viewer.wait_for(lambda: not viewer.explorer.hub.streams, "the end of a stream whose viewer left")
-        # of the blocks that came as they were made, it knows how fast they come
+
+        # Blocks that arrive live have arrival times, and so a rate.
         viewer.simulation.grow(3)
         viewer.wait_for_height(6)
         assert viewer.explorer.queries.measure_rate() is not None
@@ -60,7 +61,7 @@ def test_a_chain_without_blocks_has_pages_too() -> None:
 
 
 @pytest.mark.slow
-def test_pages_stay_while_the_ledger_is_away_and_go_on_when_it_is_back() -> None:
+def test_pages_are_served_while_the_ledger_is_down_and_then_catch_up() -> None:
     with explored(3) as viewer:
         viewer.simulation.shut()
         viewer.wait_for(lambda: viewer.explorer.follower.condition.trouble is not None, "trouble")
@@ -102,7 +103,7 @@ def drop_body(block: Block) -> Block:
         (change_score, "CHAIN-7"),
     ),
 )
-def test_a_block_that_does_not_hold_is_marked_and_the_chain_goes_on(lie: Callable[[Block], Block], rule: str) -> None:
+def test_an_invalid_block_is_marked_and_indexing_continues(lie: Callable[[Block], Block], rule: str) -> None:
     simulation = ExploredChain()
     simulation.grow(5)
     simulation.blocks.lies[3] = lie
@@ -117,7 +118,7 @@ def test_a_block_that_does_not_hold_is_marked_and_the_chain_goes_on(lie: Callabl
         assert "<strong>BROKEN.</strong>" in page
         assert rule in page
         assert "BROKEN" not in viewer.get("/blocks/2").text
-        # who changes a header breaks the link to it too
+        # A changed header also breaks the next block's link to it.
         assert ("BROKEN" in viewer.get("/blocks/4").text) == (lie is change_header)
     finally:
         viewer.close()
@@ -146,7 +147,7 @@ def test_a_block_that_the_ledger_has_lost_is_named_and_waited_for() -> None:
 
 
 @pytest.mark.slow
-def test_a_block_that_is_changed_later_is_marked_when_it_is_looked_at() -> None:
+def test_a_block_that_is_changed_later_is_marked_on_its_page() -> None:
     with explored(4) as viewer:
         assert "BROKEN" not in viewer.get("/blocks/2").text
         viewer.simulation.blocks.lies[3] = change_score
@@ -166,7 +167,7 @@ def run_verification(viewer: Viewer) -> str:
     return str(events[-1]["html"])
 
 
-def test_the_light_client_says_whether_the_chain_holds() -> None:
+def test_the_light_client_says_whether_the_chain_is_valid() -> None:
     with explored(5) as viewer:
         assert "Nothing was verified yet" in viewer.get("/verify").text
         assert "All 5 blocks are linked and certified" in run_verification(viewer)
@@ -174,12 +175,12 @@ def test_the_light_client_says_whether_the_chain_holds() -> None:
         assert head in viewer.get("/verify").text
         viewer.simulation.blocks.lies[4] = cut_certificate
         viewer.simulation.shut()
-        viewer.simulation.open()  # a ledger remembers what it has told
+        viewer.simulation.open()  # a ledger caches what it has served
         viewer.wait_for(lambda: "height 4 breaks CHAIN-6" in run_verification(viewer), "a verification that reaches it")
         assert "BROKEN" in viewer.get("/verify").text
 
 
-def test_many_who_ask_for_a_verification_get_one() -> None:
+def test_repeated_requests_share_one_verification() -> None:
     with explored(3) as viewer:
         run_verification(viewer)
         first = viewer.explorer.verification.progress
@@ -209,7 +210,7 @@ def read_total(metrics: Metrics, name: str, **labels: str) -> float:
 
 @pytest.mark.slow
 def test_requests_viewers_and_verifications_are_counted() -> None:
-    """By the page's address with names for what differs: what strangers ask for must not become a label."""
+    """The label is the route's pattern, because a path that a client chooses must not become a label."""
     metrics = Metrics()
     with explored(3, metrics) as viewer:
         for path in ("/blocks/1", "/blocks/2"):
@@ -223,13 +224,15 @@ def test_requests_viewers_and_verifications_are_counted() -> None:
         viewer.wait_for(
             lambda: read_total(metrics, "flobc_web_request_seconds_count", **block) == 3, "the last answer's end"
         )
+
         with viewer.client.stream("GET", "/events") as answer:
             lines = answer.iter_lines()
             read_event(lines, 3)
             assert read_total(metrics, "flobc_web_viewers") == 1
-            # a stream is timed to its begin: how long somebody watches is no slowness
+            # A stream is timed only until its start, because a long visit is no slow answer.
             assert read_total(metrics, "flobc_web_request_seconds_count", page="/events") == 1
         viewer.wait_for(lambda: read_total(metrics, "flobc_web_viewers") == 0, "the end of the stream")
+
         viewer.client.post("/verify")
         viewer.wait_for(
             lambda: read_total(metrics, "flobc_web_verifications_total", result="holds") == 1, "the verification"

@@ -88,8 +88,8 @@ def list_paths(viewer: Viewer) -> list[str]:
     ]
 
 
-def test_each_page_is_whole_and_runs_nothing_of_a_stranger_s(viewer: Viewer) -> None:
-    """Names in a genesis are whatever somebody wrote; the policy would stop what escaped the escaping."""
+def test_each_page_is_complete_and_runs_no_foreign_script(viewer: Viewer) -> None:
+    """Names in a genesis can be hostile. The security policy would stop a script that is not escaped."""
     for path in list_paths(viewer):
         answer = viewer.client.get(path)
         assert answer.status_code == (404 if path in ("/search?q=zzzz", "/nowhere") else 200)
@@ -111,7 +111,7 @@ def test_the_overview_states_the_influence_of_trainers(viewer: Viewer) -> None:
     assert re.search(r"Influence on the model: one trainer at most \d+% of the weight", viewer.get("/").text)
 
 
-def test_what_is_searched_for_is_shown_as_text(viewer: Viewer) -> None:
+def test_a_search_query_is_escaped(viewer: Viewer) -> None:
     answer = viewer.get("/search", 404, params={"q": HOSTILE})
     assert "<script>" not in answer.text
     assert "&lt;script&gt;" in answer.text
@@ -137,7 +137,7 @@ def test_what_is_searched_for_is_shown_as_text(viewer: Viewer) -> None:
         ("/updates.csv/x", "no such page"),
     ],
 )
-def test_what_is_not_there_is_one_sentence(viewer: Viewer, path: str, words: str) -> None:
+def test_a_missing_page_is_explained_in_one_sentence(viewer: Viewer, path: str, words: str) -> None:
     answer = viewer.get(path, 404)
     sentence = re.findall(r'<p class="empty">(.*?)</p>', answer.text, re.DOTALL)
     assert len(sentence) == 1
@@ -187,7 +187,7 @@ def test_shares_of_trust_are_those_of_the_state(viewer: Viewer) -> None:
     )
 
 
-def test_lists_are_turned_page_by_page_and_end(viewer: Viewer) -> None:
+def test_pagination_lists_each_row_once(viewer: Viewer) -> None:
     for path in (
         "/blocks",
         f"/trainers/{get_key(viewer, 'trainer', 3)}",
@@ -251,8 +251,8 @@ def test_a_model_is_checked_and_sent(viewer: Viewer) -> None:
     assert manifest["model_digest"] == viewer.simulation.chain.blocks[7].header.model.hex()
 
 
-def test_a_model_that_nobody_holds_any_more_is_said_to_be_gone(viewer: Viewer) -> None:
-    """At once: whoever asks for old models must not make the explorer go through the chain."""
+def test_a_deleted_model_is_reported_as_missing(viewer: Viewer) -> None:
+    """A request for an old model must not make the explorer replay the chain."""
     models = viewer.simulation.models
     models.keep_only(frozenset(block.header.model for block in viewer.simulation.chain.blocks[:10]))
     models.asked.clear()
@@ -260,8 +260,8 @@ def test_a_model_that_nobody_holds_any_more_is_said_to_be_gone(viewer: Viewer) -
     assert set(models.asked) == {viewer.simulation.chain.blocks[19].header.model}
 
 
-def test_who_asks_for_a_model_while_another_is_sent_is_told_to_come_again(viewer: Viewer) -> None:
-    """Who waited would hold a thread that pages need."""
+def test_a_second_download_of_a_model_is_asked_to_retry(viewer: Viewer) -> None:
+    """A waiting request would hold a thread that pages need."""
     models = viewer.simulation.models
     models.asked.clear()
     models.may_answer.clear()
@@ -277,8 +277,12 @@ def test_who_asks_for_a_model_while_another_is_sent_is_told_to_come_again(viewer
 
 
 @pytest.mark.slow
-def test_so_many_threads_ask_the_source_at_once_and_no_more(viewer: Viewer, monkeypatch: pytest.MonkeyPatch) -> None:
-    get, lock, is_above, now, maximum = viewer.explorer.reader.read_block, threading.Lock(), threading.Event(), [0], [0]
+def test_the_number_of_threads_that_read_the_source_is_bounded(viewer: Viewer, monkeypatch: pytest.MonkeyPatch) -> None:
+    get = viewer.explorer.reader.read_block
+    lock = threading.Lock()
+    now = [0]
+    maximum = [0]
+    is_above = threading.Event()
     is_full = threading.Event()
 
     def hold(height: int) -> Block | None:
@@ -326,7 +330,7 @@ def test_two_chains_are_compared_and_nonsense_is_refused(viewer: Viewer) -> None
 
 
 @pytest.mark.slow
-def test_a_compared_file_of_many_columns_or_rows_is_refused_before_it_is_taken_apart(viewer: Viewer) -> None:
+def test_an_upload_with_many_columns_or_rows_is_refused_before_it_is_parsed(viewer: Viewer) -> None:
     """Half a megabyte may stand for columns times rows cells."""
     wide = b"height,accuracy,loss" + b",x" * 100_000 + b"\n" + b"1,0.5,0.5\n" * 20_000
     wrapped = b"height,accuracy,loss\n" + b'"a\n",' * 100_000
@@ -338,7 +342,8 @@ def test_a_compared_file_of_many_columns_or_rows_is_refused_before_it_is_taken_a
         tracemalloc.stop()
         assert answer.status_code == 422
         assert peak < 64 << 20
-    # rows that end early, as files that somebody cut off by hand
+
+    # Rows may end early, as in a file that was shortened by hand.
     assert viewer.client.post("/training/compare", content=b"height,accuracy,loss\n\n1,0.5,\n").status_code == 200
 
 

@@ -1,4 +1,4 @@
-"""How an explorer is served: settings, HTTPS, mutual TLS with ledgers, and ports that cannot be had."""
+"""How an explorer is served: settings, HTTPS, mutual TLS with ledgers, and unavailable ports."""
 
 from __future__ import annotations
 
@@ -21,18 +21,19 @@ from tests.support.explored import ExploredChain, explored
 from tests.support.waiting import wait_until
 
 
-def test_everything_goes_over_tls_when_it_is_told_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And a certificate that is renewed under its name is shown to who connects from then on."""
+def test_pages_and_ledgers_use_tls_if_it_is_configured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """New connections also get a certificate that was renewed in its file."""
     monkeypatch.setattr(serving, "RENEW_S", 0.05)
     simulation = ExploredChain()
     simulation.grow(2)
+
     ca = build_authority(tmp_path / "ca")
     files = build_tls(ca, "localhost")
     ledger = LedgerServer(simulation.chain.genesis, simulation.blocks, simulation.states, simulation.models, files)
     address = ledger.start("localhost:0")
-    server = WebServer(
-        Explorer(watch_ledgers([address], files, simulation.chain.genesis), True), (files.certificate, files.key)
-    )
+    explorer = Explorer(watch_ledgers([address], files, simulation.chain.genesis), is_trusted=True)
+    server = WebServer(explorer, (files.certificate, files.key))
+
     try:
         pages = server.start("localhost:0")
         assert pages.startswith("https://")
@@ -41,6 +42,7 @@ def test_everything_goes_over_tls_when_it_is_told_to(tmp_path: Path, monkeypatch
                 pass
             assert "BROKEN" not in client.get("/blocks/2").text
             assert client.get("/models/2.json").json()["height"] == 2
+
         place = ("localhost", int(pages.rstrip("/").rpartition(":")[2]))
         shown = ssl.get_server_certificate(place)
         build_tls(ca, "localhost")
@@ -50,7 +52,7 @@ def test_everything_goes_over_tls_when_it_is_told_to(tmp_path: Path, monkeypatch
         ledger.stop(0)
 
 
-def test_what_cannot_be_served_is_one_sentence(tmp_path: Path) -> None:
+def test_an_unusable_address_or_certificate_is_explained(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(UsageError, match="choose another HOST:PORT"):
         open_listener(f"127.0.0.1:{taken.getsockname()[1]}")
     for address in ("127.0.0.1", "127.0.0.1:web", "127.0.0.1:99999"):

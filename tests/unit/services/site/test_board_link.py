@@ -8,19 +8,23 @@ from tests.support.waiting import wait_until
 
 
 def test_no_board_is_shown_before_its_last_record_is_read(monkeypatch):
-    topic, record = MemoryBroker().open("board"), sign("north", build_proposal())
+    topic = MemoryBroker().open("board")
+    record = sign("north", build_proposal())
     topic.append(record.site, encode(record))
-    link, read, shown = BoardLink(lambda: topic, FEDERATION), topic.read, []
+    link = BoardLink(lambda: topic, FEDERATION)
+    read = topic.read
+    shown = []
 
-    def look_and_read(timeout_s):
+    def record_and_read(timeout_s):
         shown.append(link.board)
         return read(timeout_s)
 
-    monkeypatch.setattr(topic, "read", look_and_read)
+    monkeypatch.setattr(topic, "read", record_and_read)
     link.start()
     try:
         wait_until(lambda: len(shown) >= 2, "two reads")
     finally:
         link.stop()
+
     assert shown[0] is None
     assert list(shown[1].studies) == [record.digest]

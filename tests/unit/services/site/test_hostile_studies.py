@@ -45,7 +45,7 @@ def test_invalid_nesting_ends_the_check(tmp_path):
 
 
 def test_a_gap_says_only_what_the_folder_proves():
-    """STUDY-21. An exporter can leave out reports and studies, and nobody signs the list of ignored reports."""
+    """STUDY-21. An exporter can leave out reports and studies, and the list of ignored reports is unsigned."""
     sites = Sites()
     sites.propose(build_proposal("cv-west", series="cv", held_out=("west",)), NAMES)
     study = sites.conclude("cv-west").started

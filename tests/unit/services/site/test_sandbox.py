@@ -159,6 +159,7 @@ def test_a_sandbox_has_only_the_connections_that_the_site_forwards(tmp_path, is_
     own = f"127.0.0.1:{port}"
     assignment = Assignment("relapse", directory.studies / "relapse", 0, port, {}, has_code=True, is_job=is_job)
     proxy = build_proxy(directory)
+
     with closing(Tunnels()) as servers:
         validator, other = (serve(servers, echo) for _ in range(2))
         metrics = {"FLOBC_METRICS": f"127.0.0.1:{port + 1}"}
@@ -166,6 +167,7 @@ def test_a_sandbox_has_only_the_connections_that_the_site_forwards(tmp_path, is_
         network = SandboxNetwork(assignment, proxy)
         command = [*sandbox, *network.entry, sys.executable, "-c", CONNECT_AND_SERVE, validator, other, "192.0.2.1:9"]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [network.inner.fileno()]}
+
         with closing(network), subprocess.Popen(command, env=os.environ | network.environment, **pipes) as process:
             try:
                 lines = [process.stdout.readline().decode().strip() for _ in range(4)]
@@ -177,6 +179,7 @@ def test_a_sandbox_has_only_the_connections_that_the_site_forwards(tmp_path, is_
                         assert file.read() == name.encode() * 500_000
             finally:
                 process.kill()
+
     (refusal,) = proxy.list_refusals()
     assert "was refused a connection without the site's proxy" in refusal
     socket.create_server(("127.0.0.1", port)).close()
@@ -201,9 +204,9 @@ def test_a_study_stops_when_its_data_is_replaced_by_another_file(tmp_path, monke
     )
     write_plan(assignment.folder, listen=None, validators=())
     runner = LocalRunner(directory, build_proxy(directory))
-    monkeypatch.setattr(
-        runner, "build_sandbox", lambda *_: ["sh", "-c", "cat"]
-    )  # ends like a supervisor, with its input
+    # Like a supervisor, cat ends when its input is closed.
+    monkeypatch.setattr(runner, "build_sandbox", lambda *_: ["sh", "-c", "cat"])
+
     runner.start(assignment)
     assert "relapse" in runner.list_started()
     write(tmp_path / "new.csv").replace(rows)

@@ -292,7 +292,7 @@ def test_single_patients_do_not_change_an_answer(sites):
     assert [(item.topic, item.level) for item in view.check.findings] == [("units", "note"), ("codes", "note")]
 
 
-def test_a_steward_mends_a_column_and_approves(sites):
+def test_a_steward_fixes_a_column_and_approves(sites):
     south = sites["south"]
     south.set_policy()
     replace_text(south.runner.table, "level", "Level")
@@ -386,15 +386,16 @@ def test_eligibility_criteria_reach_the_report_and_a_small_difference_in_one_cel
 
 
 def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path, monkeypatch):
-    """STUDY-21. Nothing trains here: each site states figures that it has measured before."""
+    """STUDY-21. Nothing trains here: each site states metrics that it has measured before."""
     measured = {site.name: site.figures for site in verify_export(finished.folder / "external").results.sites}
     monkeypatch.setattr(StudyFolder, "take_result", lambda *_: bytes(32))
+
     with memory_sites(tmp_path, STANDING) as sites:
         terms = Terms("cv", "Validate", "patients", sites.now_s + 1000)
-        for proposal in build_series(
-            sites.federation.newest, terms, TASK, {}, Sample(finished["north"].runner.table), None
-        ):
+        sample = Sample(finished["north"].runner.table)
+        for proposal in build_series(sites.federation.newest, terms, TASK, {}, sample, origin=None):
             sites["north"].submit(proposal)
+
         for held_out in NAMES:
             sites.settle()
             for name, site in sites.items():
@@ -404,13 +405,17 @@ def test_the_page_of_a_series_has_each_held_out_sites_report(finished, tmp_path,
                 (work / RESULT).touch()
         sites.settle()
         folder = export(sites, "cv")
+
     results = verify_export(folder).results
     assert {site.name: site.figures.performance.patients for site in results.sites if site.is_external} == SIZES
+
     (folder / "studies/cv-west/tables/notes.txt").touch()
     assert verify_export(folder).files.unchecked["studies/cv-west/tables/notes.txt"] == ""
+
     renamed = (folder / "studies/cv-west").rename(folder / "studies/cv-without")
     with pytest.raises(VerificationError, match="holds the study cv-west"):
         verify_export(folder)
+
     renamed.rename(folder / "studies/cv-west")
     replace_text(folder / "studies/cv-west/reports/west.json", '"patients": 90', '"patients": 91')
     assert main(["verify", str(folder)]) == 3
@@ -444,7 +449,7 @@ def test_a_validators_data_is_checked_on_the_validators_device(sites):
     assert (sites.folder / "devices").read_text().splitlines()[-2:] == ["train cpu", "validation auto"]
 
 
-def test_a_later_budget_does_not_deny_the_figures_that_have_left(sites, capsys):
+def test_a_later_budget_does_not_deny_a_published_report(sites, capsys):
     propose(sites)
     sites["south"].set_policy("epsilon: 8")
     sites.settle()

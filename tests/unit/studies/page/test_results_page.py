@@ -1,4 +1,4 @@
-"""The results page says what the figures give, marks its gaps, and withstands a hostile site."""
+"""The results page says what the statistics give, marks its gaps, and withstands a hostile site."""
 
 import base64
 import csv
@@ -153,7 +153,7 @@ def test_invalid_plot_of_another_model(tmp_path):
             check_results(results, tmp_path)
 
 
-def test_what_cannot_be_checked_is_said(tmp_path, monkeypatch):
+def test_a_page_that_cannot_be_checked_is_reported(tmp_path, monkeypatch):
     """RESULTS-13."""
     monkeypatch.setitem(extras.EXTRAS, "results", ("not_installed",))
     assert "were not compared" in " ".join(check_results(gather(draw_figures("binary", 100)), tmp_path))
@@ -170,7 +170,7 @@ def read_axis(plot, anchor, coordinate):
     return np.poly1d(np.polyfit(*zip(*ticks, strict=True), 1))
 
 
-def test_the_plots_show_the_figures_of_the_tables():
+def test_the_plots_show_the_numbers_of_the_tables():
     results = gather(release(draw_figures("binary", 300), 5, b""))
     forest, calibration = read_plots(render_results(results)[PAGE])
     (row,) = read_table(results, "performance")
@@ -178,7 +178,7 @@ def test_the_plots_show_the_figures_of_the_tables():
     ends = read_axis(forest, "middle", "x")([float(interval.get(end)) for end in ("x1", "x2")])
     assert [f"{end:.2f}" for end in ends] == [row["AUC lower"], row["AUC upper"]]
     across, up = read_axis(calibration, "middle", "x"), read_axis(calibration, "end", "y")
-    baseline = 2.8  # a label stands so far below its tick
+    baseline = 2.8  # a label stands this far below its tick
     circles = calibration.iterfind("{*}circle")
     drawn = [(across(float(each.get("cx"))), up(float(each.get("cy")) + baseline)) for each in circles]
     rows = [(float(each["Predicted"]), float(each["Observed"])) for each in read_table(results, "calibration")]
@@ -231,7 +231,7 @@ def list_places(data):
 @pytest.mark.filterwarnings("error")
 @settings(max_examples=settings().max_examples // 10, deadline=None)
 @given(st.sampled_from(KINDS), st.randoms(use_true_random=True))
-def test_no_accepted_figures_break_the_page(kind, random):
+def test_no_accepted_statistics_break_the_page(kind, random):
     """RESULTS-2."""
     extremes = [0, 1, -50, 10**10, LARGEST, -LARGEST, 5e-324, 1e-39, 1 - 1e-16, None, True, "", "date", "missing"]
     honest = draw_figures(kind, 100)

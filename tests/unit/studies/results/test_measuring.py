@@ -1,4 +1,4 @@
-"""A site's figures equal an independent computation, and what it releases shows no single patient."""
+"""A site's statistics equal an independent computation, and what it releases shows no single patient."""
 
 import csv
 import json
@@ -61,7 +61,7 @@ def apply_linear(vector, features):
 
 @pytest.mark.parametrize("rows", ["test", "all"])
 @pytest.mark.parametrize("limits", [(), (110,), (90, 120)])
-def test_figures_equal_those_of_scikit_learn(tmp_path, limits, rows):
+def test_metrics_equal_those_of_scikit_learn(tmp_path, limits, rows):
     """RESULTS-8."""
     columns = draw_columns()
     if limits:

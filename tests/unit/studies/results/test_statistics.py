@@ -100,7 +100,7 @@ def test_the_bootstrap_draws_whole_patients():
 
 
 def test_intervals_of_the_auc_cover_the_truth_at_unequal_sites_and_pooled():
-    """RESULTS-10. bench/interval_coverage.py does this for every figure."""
+    """RESULTS-10. bench/interval_coverage.py does this for every metric."""
     generator = np.random.default_rng(100)
     sizes = [100, 400, 200]
     distances = np.array([1.5, 0.6, 1.0])

@@ -80,7 +80,7 @@ def test_standing_consent_declines_with_one_word(topic, is_paused):
     assert ("south" in sites.propose(build_proposal("again")).consents) != is_paused
 
 
-def test_an_error_voids_an_approval_and_tells_nobody():
+def test_an_error_voids_an_approval_and_publishes_nothing():
     """STUDY-18."""
     sites = Sites()
     study = propose_with(sites, find("codes"), build_proposal(), ["south"])
@@ -143,7 +143,7 @@ def test_too_few_patients_and_too_small_a_difference(trained, earlier, levels):
     assert [item.level for item in check.findings] == levels
 
 
-def test_a_budget_rules_out_exact_figures():
+def test_a_budget_rules_out_exact_statistics():
     """STUDY-17."""
     sites = Sites(f"epsilon: 3, validation: /public, {STANDING}")
     assert "a report has no noise" in sites.propose(build_description()).statuses["south"].reason
@@ -182,7 +182,7 @@ def test_terms_that_need_a_steward(rule, proposal):
     assert "south" not in {*study.consents, *study.statuses}
 
 
-def test_an_approval_to_measure_is_none_to_train():
+def test_an_approval_to_measure_does_not_cover_training():
     """STUDY-9."""
     sites = Sites("approve: [{code: approved-before}]")
     sites.propose(build_description(files=CODE), ["south"])

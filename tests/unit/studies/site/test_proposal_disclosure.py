@@ -153,7 +153,7 @@ def test_the_threshold_is_that_of_the_data_set(tmp_path):
         assert ("lupus" in describe(find_sample(tmp_path, datasets, "patients", None, None))) == (fewest == 9)
 
 
-def test_invalid_earlier_model_with_a_rare_value_or_the_sites_own_figures():
+def test_invalid_earlier_model_with_a_rare_value_or_the_sites_own_means():
     """STUDY-19."""
     own = write(diagnosis=plant([], ["flu", "gout"]))
     other = write("other.csv", diagnosis=plant(["kuru"] * 4, ["flu", "gout"]), age=plant([], [20, 50, 90]))
