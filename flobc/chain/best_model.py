@@ -67,7 +67,13 @@ def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
 
 
 def describe_best(best: BestModel, metric: str, newest: int) -> str:
-    """Return the height and the metric of the best model, in a chain of height ``newest``."""
+    """Return the height and the metric of the best model, in words.
+
+    Args:
+        best: The result of ``find_best``.
+        metric: The name of the metric by which it was chosen.
+        newest: The chain's height. If the model is the last one that was measured, the text says so.
+    """
     value = getattr(best.child.header, "loss" if metric == "loss" else "metric") / SCORE_ONE
     caveat = f"; only a further block would measure model {newest}" if best.height + 1 == newest else ""
     return f"height {best.height}, validators' {metric} {value:.4f}{caveat}"

@@ -123,7 +123,14 @@ def _read_invited(text: bytes) -> Invited:
 
 
 def build_join(genesis: Genesis, trainer: Identity, name: str, invited: Invited | None) -> Join:
-    """Return a trainer's signed request to join, countersigned by the invitation's key if there is an invitation."""
+    """Return a trainer's signed request to join.
+
+    Args:
+        genesis: The genesis of the chain to join.
+        trainer: The key pair that signs the request.
+        name: The name that the trainer asks for.
+        invited: An invitation, whose key countersigns the request, or None.
+    """
     chain = get_chain_id(genesis)
     join = Join(chain, trainer.public_key, name, None if invited is None else invited.invitation)
     if invited is not None:

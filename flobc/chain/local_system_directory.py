@@ -125,7 +125,13 @@ def load_plan(root: Path) -> SystemPlan:
 
 
 def get_process(root: Path, role: str, index: int) -> DetachedProcess:
-    """Return the process of a service. It need not be running."""
+    """Return the process of a service. It need not be running.
+
+    Args:
+        root: The system's directory.
+        role: One of ``ROLES``.
+        index: The number of the process among those of its role, from 0.
+    """
     name = f"{role}-{index}"
     directory = root / "nodes" / name
     return DetachedProcess(name, directory / "pid", directory / "log")

@@ -119,7 +119,13 @@ def create_run_directory(root: Path, settings: ResolvedSettings, genesis: Genesi
 
 
 def save_genesis_and_settings(root: Path, settings: ResolvedSettings, genesis: Genesis) -> None:
-    """Write the genesis, then the settings. A directory without settings does not count as a run."""
+    """Write the genesis, then the settings. A directory without settings does not count as a run.
+
+    Args:
+        root: The directory, which is not checked for other files.
+        settings: What a resumed run or system reads again.
+        genesis: Block 0 of its chain.
+    """
     write_atomically(root / "genesis", [encode(genesis)])
     save_settings(root, settings)
 

@@ -14,6 +14,11 @@ def derive_identity(seed: int, role: str, index: int) -> Identity:
     """Return the key pair of a node of a run in one process.
 
     Anyone who knows the seed can derive this key pair. Never use it for a real party.
+
+    Args:
+        seed: The run's seed.
+        role: ``trainer``, ``validator`` or ``operator``.
+        index: The node's number within its role, from 0.
     """
     return Identity.from_seed(hashlib.sha256(f"flobc/1/sandbox/{seed}/{role}/{index}".encode()).digest())
 

@@ -244,7 +244,11 @@ class _JoinedSegments:
 
 
 def get_header_digest(reader: ChainReader, height: int) -> bytes:
-    """Return the digest of a block's header, also of the block right before the reader's first."""
+    """Return the digest of a block's header, also of the block right before the reader's first.
+
+    Raises:
+        VerificationError: The block is missing.
+    """
     start = reader.checkpoint
     if start is not None and height == start.height - 1:
         return compute_header_digest(start.parent)

@@ -463,7 +463,7 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
     """Check that the folder's blocks are certified, are linked and end with the model's, and sum up what they say."""
     trained = Counter(dict.fromkeys(genesis.trainers, 0))
     totals = SiteTotals()
-    updates = 0
+    most_updates = 0
     heights = range(0)
     headers = []
     last = None
@@ -479,7 +479,8 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
         heights = range(heights.start or block.height, block.height + 1)
         trained.update({item.trainer for item in block.body.decisions})
         totals.add(read_block_measurements(block))
-        updates = max([updates, *(header.updates for header in block.body.headers)])
+        for header in block.body.headers:
+            most_updates = max(most_updates, header.updates)
 
     if last is not None and (head is None or last != head.header):
         raise DataError(f"{BLOCKS} does not end with the model's block")
@@ -487,7 +488,7 @@ def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, 
     # An update states how many came before it, so deleted blocks matter only for trainers without a later update.
     has_everyone = genesis.params.admission.mode == "allowlist" and not known and all(trained.values())
     is_known = head is None or 1 in heights or has_everyone
-    epsilon = get_epsilon(genesis.params.privacy, updates) if is_known else None
+    epsilon = get_epsilon(genesis.params.privacy, most_updates) if is_known else None
     return History(heights, tuple(headers), trained, totals, epsilon)
 
 

@@ -274,7 +274,12 @@ def require_no_row_numbers(path: Path, header: Sequence[str], table: npt.NDArray
 
 
 def read_csv(path: Path, label: str = "label") -> Examples:
-    """Read a table of numbers. The first line names the columns; ``label`` is the column to predict."""
+    """Read a table of numbers. The first line names the columns; ``label`` is the column to predict.
+
+    Raises:
+        DataError: The file is unreadable, lacks the label, has a column of row numbers, or has a cell that is not a
+            finite number.
+    """
     header, delimiter = read_header(path)
     if label not in header:
         raise DataError(

@@ -833,7 +833,12 @@ def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | Non
 
 
 def require_same_outcome(schema: TableEncoding, event: str, time: str) -> None:
-    """Check that ``--event`` and ``--time``, if they are given, agree with a schema.
+    """Check that the user's options agree with a schema.
+
+    Args:
+        schema: The encoding, which decides the event and its time.
+        event: The user's ``--event``, or an empty text.
+        time: The user's ``--time``, or an empty text.
 
     Raises:
         DataError: The schema has another event or time.
@@ -917,7 +922,13 @@ def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
 
 
 def build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
-    """Return training, validation and test data with their groups. ``rows`` are each part's places in ``groups``."""
+    """Return training, validation and test data with the site of each example.
+
+    Args:
+        parts: The examples of the three parts.
+        rows: The indices of each part's examples in ``groups``.
+        groups: The sites of all examples, or None if there are no sites.
+    """
     train, validation, test = (_select(groups, part) for part in rows)
     return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
 

@@ -80,7 +80,11 @@ def read_idx_pair(directory: Path, prefix: str) -> Examples:
 
 
 def read_idx_bytes(directory: Path, prefix: str) -> tuple[Bytes, Bytes]:
-    """Like :func:`read_idx_pair`, but return the stored bytes: images of shape (N, 28, 28), and labels (N,)."""
+    """Like :func:`read_idx_pair`, but return the stored bytes: images of shape (N, 28, 28), and labels (N,).
+
+    Raises:
+        DataError: A file is missing or damaged, or the two do not fit together.
+    """
     images_path = find_idx(directory, f"{prefix}-images-idx3-ubyte")
     labels_path = find_idx(directory, f"{prefix}-labels-idx1-ubyte")
     if images_path is None or labels_path is None:

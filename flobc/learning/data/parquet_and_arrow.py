@@ -192,7 +192,11 @@ def build_table(name: str, parts: Sequence[ArrowTable]) -> tuple[Table, npt.NDAr
 
 
 def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[ImageFile]:
-    """Return the images of all parts. ``label`` is the column of classes; it may be empty if there is only one."""
+    """Return the images of all parts. ``label`` is the column of classes; it may be empty if there is only one.
+
+    Raises:
+        DataError: A part has no such column.
+    """
     images = []
     for part in parts:
         others = sorted(set(part.columns) - part.images)

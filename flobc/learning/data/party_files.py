@@ -174,6 +174,9 @@ def read_npz(path: Path) -> Examples:
 
     Arrays named ``features.NAME`` are separate features with these names. They keep their dtype, because token ids must
     stay whole numbers.
+
+    Raises:
+        DataError: The file is damaged, or lacks these arrays.
     """
     try:
         loaded = np.load(path, allow_pickle=False)

@@ -131,6 +131,11 @@ def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDAr
 
     Of the columns that are declared or named so, the one with the fewest values is the cautious choice. Of other ids
     and names that repeat, it is the one with the most, because the rest are rather doctors or wards.
+
+    Args:
+        table: The rows.
+        columns: The candidates, with the reasons why they are unused.
+        labels: Class numbers or targets, of shape (N,). A column that decides the class may be an id.
     """
     sizes = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
     named = [column for column, size in sizes.items() if column.why == GROUPED or _names_persons(column.name, size)]

@@ -176,7 +176,13 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
 
 
 def find_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[str] = ()) -> Iterator[Column]:
-    """Yield each column that is read as a quantity but seems to have undeclared codes, with these as ``missing``."""
+    """Yield each column that is read as a quantity but seems to have undeclared codes, with these as ``missing``.
+
+    Args:
+        table: The rows.
+        encoding: How their cells are read.
+        where: Eligibility criteria. A column that one compares with ``<`` or ``>`` is a quantity too.
+    """
     ordered = [name for name, sign, _ in map(parse_criterion, where) if sign[0] in "<>"]
     columns = {name: Column(name, "unused") for name in ordered}
     columns |= {column.name: column for column in (*encoding.columns, encoding.label.column)}
@@ -197,7 +203,13 @@ def describe_suspected_code(table: Table, column: Column) -> str:
 
 
 def describe_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[str] = ()) -> list[str]:
-    """Return a warning for each column that seems to have missing codes which the encoding lacks (RESULTS-18)."""
+    """Return a warning for each column that seems to have missing codes which the encoding lacks (RESULTS-18).
+
+    Args:
+        table: The rows.
+        encoding: How their cells are read.
+        where: Eligibility criteria. A column that one compares with ``<`` or ``>`` is examined too.
+    """
     return shorten([describe_suspected_code(table, each) for each in find_suspected_codes(table, encoding, where)])
 
 

@@ -79,7 +79,13 @@ def measure_sites(
 
 
 def measure_scripts(task: Task, vector: Vector, nodes: Examples) -> list[dict[str, Any]]:
-    """Return the rows of :func:`measure_sites` for a script, whose examples stand for its sites."""
+    """Return the rows of :func:`measure_sites` for a script.
+
+    Args:
+        task: The script's task.
+        vector: The model, of shape (D,).
+        nodes: The task's examples, each of which stands for one site.
+    """
     sites = (nodes[index : index + 1] for index in range(len(nodes)))
     return [
         {"site": f"trainer-{index}", "examples": task.evaluate(vector, site).examples, **measure(task, vector, site)}

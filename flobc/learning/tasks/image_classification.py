@@ -94,7 +94,8 @@ def load_images(name: str, source: DataSource) -> Splits:
 def list_models(name: str) -> tuple[str, ...]:
     """Return the models and variants of ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
     variants = [variant.partition(":")[2] for variant in VARIANTS if variant.startswith(f"{name}:")]
-    return (*(_SMALL if name == "digits" else _LARGE), *variants)
+    models = _SMALL if name == "digits" else _LARGE
+    return (*models, *variants)
 
 
 def build_image_task(name: str, model: str) -> TorchTask:

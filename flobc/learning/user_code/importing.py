@@ -207,7 +207,11 @@ def list_unmet(requirements: Iterable[str]) -> Iterator[str]:
 
 
 def read_source(file: Path) -> bytes:
-    """Return a file's bytes with Unix line endings, because Git changes line ends on Windows."""
+    """Return a file's bytes with Unix line endings, because Git changes line ends on Windows.
+
+    Raises:
+        DataError: The file cannot be read.
+    """
     try:
         return file.read_bytes().replace(b"\r\n", b"\n")
     except OSError as error:
@@ -215,7 +219,12 @@ def read_source(file: Path) -> bytes:
 
 
 def import_object(module: str, attribute: str, folder: Path) -> object:
-    """Return an object of a module, which is searched in ``folder`` first.
+    """Import a module and return one of its objects.
+
+    Args:
+        module: The module's dotted name.
+        attribute: The object's name, which may have dots too.
+        folder: Where the module is searched first.
 
     Raises:
         UsageError: The module cannot be imported, or has no such object.
