@@ -89,7 +89,7 @@ class ChatTask(DataTask):
 
         self._checkpoint: Checkpoint | None = None
         self._skips_prompts = False
-        self._cache = _ScoreCache(b"", {})
+        self._score_cache = _ScoreCache(b"", {})
         self._persons: tuple[Indices, ...] = ()
 
     def get_persons(self) -> tuple[Indices, ...]:
@@ -126,10 +126,10 @@ class ChatTask(DataTask):
         chats dozens of times.
         """
         digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
-        cache = self._cache
+        cache = self._score_cache
         if cache.model != digest:
             cache = _ScoreCache(digest, {})
-            self._cache = cache
+            self._score_cache = cache
 
         keys = [examples[row : row + 1].digest() for row in range(len(examples))]
         sums = cache.sums
