@@ -26,10 +26,15 @@ class BestModel:
 
 
 def get_monitored(genesis: Genesis, name: str) -> ChainMetric:
-    """Return the loss or the chain's metric by its name. **Raises** UsageError if it cannot compare models."""
-    metric = genesis.metric
+    """Return the loss or the chain's metric by its name.
+
+    Raises:
+        UsageError: The chain has no metric of this name, or does not say whether a higher value is better.
+    """
     if name == LOSS.name:
         return LOSS
+
+    metric = genesis.metric
     if metric is None or name != metric.name:
         known = "loss" if metric is None else f"loss or {metric.name}"
         raise UsageError(f"The chain has no {name} that --patience could watch; use --monitor {known}.")
@@ -50,13 +55,21 @@ def _get_merit(header: Header, metric: ChainMetric) -> int | None:
 def choose_best(
     best: BestModel | None, parent: CertifiedHeader, child: CertifiedHeader, metric: ChainMetric = LOSS
 ) -> BestModel | None:
-    """Return the best model by ``metric`` after one more block, ``child``. Of equals, the first stays.
+    """Return the best model after one more block. Of equally good models, the first stays.
 
-    Other validators have other data, so the comparison begins again when they change.
+    Args:
+        best: The best model so far, or None if no block has stated the metric yet.
+        parent: The block whose model is the new candidate.
+        child: The next block, which states the validators' metrics of that model.
+        metric: What is compared. It must have a direction.
     """
     merit = _get_merit(child.header, metric)
     if merit is None or (best is not None and parent.header.height <= best.height):
         return best
-    is_comparable = best is not None and best.child.header.validators == child.header.validators
-    highest = _get_merit(best.child.header, metric) if best is not None and is_comparable else None
+
+    # Other validators have other data, so the comparison begins again when they change.
+    if best is None or best.child.header.validators != child.header.validators:
+        return BestModel(parent, child)
+
+    highest = _get_merit(best.child.header, metric)
     return BestModel(parent, child) if highest is None or merit > highest else best

@@ -105,12 +105,22 @@ class CountedVotes:
 class Decision:
     """What a block decided about one update. The block's Merkle tree has one leaf for each decision.
 
-    - ``score``: the combination of all counted votes, in 1e-6 units (ROUND-10, JOINT-10).
-    - ``weight``: the weight with which the aggregation rule got the update, in units of 2^-20.
-    - ``discount``: the staleness discount in units of 2^-16; 65,536 means no discount.
-    - ``share``: the factor with which the update really entered the round's aggregate, in units of 2^-20. It includes
-      the discount and all that the rule did, but not the server optimiser. ``treatment`` gives the reason (AGG-32).
-    - ``clip``: the factor by which the update was shortened before the rule got it, in units of 2^-16 (AGG-W10).
+    Attributes:
+        update: The update's id.
+        trainer: The public key of its trainer.
+        base_height: The height of the model from which it was trained.
+        k: Its number among the trainer's updates from this base, from 0.
+        reason: Whether it was accepted, or why it was not.
+        fault: What is wrong with its payload, if anything.
+        score: The combination of all counted votes, in 1e-6 units (ROUND-10, JOINT-10).
+        staleness: By how many blocks it is late.
+        discount: The staleness discount in units of 2^-16; 65,536 means no discount.
+        weight: The weight with which the aggregation rule got it, in units of 2^-20.
+        votes: The digest of its ``CountedVotes``.
+        share: The factor with which it really entered the round's aggregate, in units of 2^-20. This includes the
+            discount and all that the rule did, but not the server optimiser.
+        treatment: Why it has this share (AGG-32).
+        clip: The factor by which it was shortened before the rule got it, in units of 2^-16 (AGG-W10).
     """
 
     update: Digest
@@ -170,29 +180,36 @@ class ScoringPass:
 class Header:
     """The part of a block that validators seal.
 
-    ``loss`` and ``metric`` describe the parent block's model, in 1e-6 units. Each is the median of the values that
-    validators reported. The genesis names the metric.
-
-    - ``parent``: the digest of the previous header.
-    - ``closing_position``, ``log_digest``: where in the log the round closed, and the digest of the log up to there.
-    - ``num_decisions``, ``decisions_root``, ``evidence_root``: commitments to the block's body.
-    - ``state``, ``model``: the digests of the core state and of the model after this block.
-    - ``closing``: why the round closed.
-    - ``backstop``: whether the block takes a shorter step than usual (JOINT-9).
-    - ``passes_root``: the Merkle root of the passes of joint scoring.
-    - ``summary``: the digest with which a trainer checks its own part of the state (CHAIN-47).
-    - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
-      is empty if there were none.
-    - ``optimizer``: the state of the server optimiser after this block (AGG-44).
-    - ``model_step``: the digest of the encoded step from the parent's model to this one, or None if the block has no
-      update to aggregate (AGG-50).
-    - ``rule_state``: the digests of the pages with the state of a plug-in aggregation rule (AGG-54).
-    - ``unmasking``: the digest of what opened the sum of masked updates, or None if no sum was opened (MASK-11).
-    - ``validators``: the validators that certify this block. ``configured_at`` is the height of the block that
-      appointed them, or 0 for the genesis (CHAIN-17).
-    - ``next_configuration``: the validators and params from the next block on, if this block carries out a plan.
-
     ``flobc/adapters/grpc/clients.py`` and ``flobc/explorer/static/chain.js`` also know the layout of these fields.
+
+    Attributes:
+        chain: The chain id.
+        height: The number of the block, which is also that of its round.
+        parent: The digest of the previous header.
+        closing_position: Where in the log the round closed.
+        log_digest: The digest of the log up to there.
+        num_decisions: How many updates the block decides.
+        decisions_root: The Merkle root of the body's decisions.
+        evidence_root: The Merkle root of the body's evidence.
+        state: The digest of the core state after this block.
+        model: The digest of the model after this block.
+        closing: Why the round closed.
+        step: How many of the round's timers had expired by then.
+        loss: The median of the losses that validators reported for the *parent's* model, in 1e-6 units.
+        metric: The same for the metric that the genesis names (ROUND-18).
+        backstop: Whether the block takes a shorter step than usual (JOINT-9).
+        passes_root: The Merkle root of the passes of joint scoring.
+        summary: The digest with which a trainer checks its own part of the state (CHAIN-47).
+        rule: The aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It is
+            empty if there were none.
+        optimizer: The state of the server optimiser after this block (AGG-44).
+        model_step: The digest of the encoded step from the parent's model to this one, or None if the block has no
+            update to aggregate (AGG-50).
+        rule_state: The digests of the pages with the state of a plug-in aggregation rule (AGG-54).
+        unmasking: The digest of what opened the sum of masked updates, or None if no sum was opened (MASK-11).
+        validators: The validators that certify this block.
+        configured_at: The height of the block that appointed them, or 0 for the genesis (CHAIN-17).
+        next_configuration: The validators and params from the next block on, if this block carries out a plan.
     """
 
     chain: Digest
@@ -246,7 +263,16 @@ Reconfigurations = tuple[CertifiedHeader, ...]
 
 @dataclasses.dataclass(frozen=True)
 class Body:
-    """The data whose Merkle roots are in the header. Nodes may delete it after the audit window."""
+    """The data whose Merkle roots are in the header. Nodes may delete it after the audit window.
+
+    Attributes:
+        decisions: One for each decided update, in log order.
+        headers: The signed header of each of these updates.
+        votes: The counted votes on each of these updates.
+        evidence: The proofs of equivocation that the round has received.
+        passes: The passes of joint scoring, in their order.
+        unmasking: What opened the sum of masked updates (MASK-11).
+    """
 
     decisions: tuple[Decision, ...]
     headers: tuple[UpdateHeader, ...]
@@ -266,11 +292,11 @@ class Body:
 
         The arrival time of an update is the lower median of the times in its votes.
         """
-        first: dict[bytes, int] = {}
+        first_ms: dict[bytes, int] = {}
         for decision, counted in zip(self.decisions, self.votes, strict=True):
-            found_ms = compute_lower_median([vote.elapsed_ms for vote in counted.votes])
-            first[decision.trainer] = min(found_ms, first.get(decision.trainer, found_ms))
-        return tuple(first[trainer] for trainer in sorted(first))
+            arrival_ms = compute_lower_median([vote.elapsed_ms for vote in counted.votes])
+            first_ms[decision.trainer] = min(arrival_ms, first_ms.get(decision.trainer, arrival_ms))
+        return tuple(first_ms[trainer] for trainer in sorted(first_ms))
 
     @functools.cached_property
     def scored(self) -> list[int]:
@@ -279,7 +305,7 @@ class Body:
         Masked updates cannot be scored (MASK-14).
         """
         pairs = enumerate(zip(self.decisions, self.headers, strict=True))
-        return [index for index, (item, header) in pairs if item.is_scored and header.masking is None]
+        return [index for index, (decision, header) in pairs if decision.is_scored and header.masking is None]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -315,11 +341,15 @@ class Block:
     def result(self) -> RoundResult:
         """The parts of this block that follow from aggregating its updates."""
         header = self.header
-        used = [item for item in self.body.decisions if item.is_aggregated]
-        shares = tuple(item.share for item in used)
-        treatments = tuple(item.treatment for item in used)
+        aggregated = [decision for decision in self.body.decisions if decision.is_aggregated]
         return RoundResult(
-            header.model, header.optimizer, header.rule, shares, treatments, header.model_step, header.rule_state
+            model=header.model,
+            optimizer=header.optimizer,
+            rule=header.rule,
+            shares=tuple(decision.share for decision in aggregated),
+            treatments=tuple(decision.treatment for decision in aggregated),
+            model_step=header.model_step,
+            rule_state=header.rule_state,
         )
 
     @property
@@ -328,7 +358,7 @@ class Block:
         return tuple(item for item in self.body.decisions if item.is_rejected)
 
 
-EMPTY_BODY = Body((), (), (), ())
+EMPTY_BODY = Body(decisions=(), headers=(), votes=(), evidence=())
 
 
 @functools.lru_cache(maxsize=64)  # each of a block's readys and seals needs it
@@ -360,10 +390,7 @@ def compute_unmasking_digest(body: Body) -> bytes | None:
 def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
     """Return why ``body`` does not belong to ``header``, as (rule id, reason), or None if they match (CHAIN-7)."""
     if len(body.decisions) != header.num_decisions:
-        return (
-            "CHAIN-7",
-            f"the header counts {header.num_decisions} decisions, the body holds {len(body.decisions)}",
-        )
+        return "CHAIN-7", f"the header counts {header.num_decisions} decisions, the body holds {len(body.decisions)}"
     if compute_decisions_root(body.decisions) != header.decisions_root:
         return "CHAIN-7", "the Merkle root of the decisions differs from the root in the header"
     if compute_evidence_root(body.evidence) != header.evidence_root:
@@ -372,16 +399,16 @@ def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
         return "CHAIN-7", "the Merkle root of the scoring passes differs from the root in the header"
     if compute_unmasking_digest(body) != header.unmasking:
         return "MASK-11", "the seeds in the body do not have the digest that is in the header"
+
+    # The header commits to update headers and votes only through the digests in the decisions.
     if len(body.votes) != len(body.decisions) or len(body.headers) != len(body.decisions):
         return "CHAIN-7", "the body does not have one update header and one list of votes for each decision"
     for decision, update, votes in zip(body.decisions, body.headers, body.votes, strict=True):
+        name = decision.update.hex()[:12]
         if compute_update_id(update) != decision.update or not verify_header(update):
-            return "CHAIN-7", f"the trainer of update {decision.update.hex()[:12]} did not sign the header in the body"
+            return "CHAIN-7", f"the trainer of update {name} did not sign the header in the body"
         if compute_digest(votes) != decision.votes:
-            return (
-                "CHAIN-7",
-                f"the votes on update {decision.update.hex()[:12]} do not have the digest that is in the decision",
-            )
+            return "CHAIN-7", f"the votes on update {name} do not have the digest that is in the decision"
     return None
 
 

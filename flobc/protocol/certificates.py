@@ -26,9 +26,11 @@ def find_configuration(genesis: Genesis, known: Reconfigurations, height: int) -
 
 def list_all_validators(genesis: Genesis, known: Reconfigurations) -> tuple[bytes, ...]:
     """Return every validator that was ever in force, in the order of their first appointment."""
-    later = [item.header.next_configuration for item in known]
-    keys = [key for configuration in later if configuration is not None for key in configuration.validators]
-    return tuple(dict.fromkeys((*genesis.validators, *keys)))
+    keys = list(genesis.validators)
+    for item in known:
+        if item.header.next_configuration is not None:
+            keys += item.header.next_configuration.validators
+    return tuple(dict.fromkeys(keys))
 
 
 def get_configured_at(known: Reconfigurations) -> int:
@@ -44,13 +46,22 @@ def require_quorum(
     This is stricter than counting a quorum. Every signature must be valid, and they must be distinct and in ascending
     order of validator, so that nothing can be added to a certificate unnoticed.
 
-    **Raises** VerificationError.
+    Args:
+        genesis: The genesis of the header's chain.
+        known: The checked reconfigurations, at least all before the header.
+        header: The header that was signed.
+        signatures: The seals of a certificate, or the readys that locked the header.
+
+    Raises:
+        VerificationError: The header names other validators than those in force, or the signatures are too few, out of
+            order or invalid.
     """
     height = header.height
     configured_at, configuration = find_configuration(genesis, known, height)
     if (header.configured_at, header.validators) != (configured_at, configuration.validators):
         source = f"block {configured_at}" if configured_at else "the genesis"
         raise VerificationError(height, "CHAIN-17", f"the block does not name the validators that {source} appointed")
+
     signers = [item.validator for item in signatures]
     if signers != sorted(set(signers)):
         raise VerificationError(height, "CHAIN-6", "the certificate contains a seal twice or out of order")
@@ -58,6 +69,7 @@ def require_quorum(
         raise VerificationError(
             height, "CHAIN-6", f"the certificate has {len(signers)} seals, but {configuration.quorum} are required"
         )
+
     expected = (header.chain, height, compute_header_digest(header))
     for item in signatures:
         is_of_header = (item.chain, item.height, item.header) == expected
@@ -67,7 +79,11 @@ def require_quorum(
 
 
 def require_chain(chain: bytes, header: Header, height: int) -> None:
-    """Check that a header belongs to the chain with this id. **Raises** VerificationError, which names ``height``."""
+    """Check that a header belongs to the chain with this id.
+
+    Raises:
+        VerificationError: It belongs to another chain. The error names ``height``.
+    """
     if header.chain != chain:
         raise VerificationError(
             height, "CHAIN-1", f"the block belongs to chain {header.chain.hex()[:12]}, not {chain.hex()[:12]}"
@@ -77,9 +93,16 @@ def require_chain(chain: bytes, header: Header, height: int) -> None:
 def extend(
     genesis: Genesis, chain: bytes, known: Reconfigurations, items: Iterable[CertifiedHeader]
 ) -> Reconfigurations:
-    """Check certified headers, oldest first, and return ``known`` with the reconfigurations among them.
+    """Check certified headers, and return ``known`` with the reconfigurations among them.
 
-    **Raises** VerificationError.
+    Args:
+        genesis: The chain's genesis.
+        chain: The chain id, which is the digest of ``genesis``.
+        known: The reconfigurations that were checked before, oldest first.
+        items: The headers to check, oldest first. No unknown reconfiguration may be missing before one of them.
+
+    Raises:
+        VerificationError: A header belongs to another chain, or no quorum of its validators has sealed it.
     """
     for item in items:
         require_chain(chain, item.header, item.header.height)

@@ -35,11 +35,17 @@ ACCURACY = ChainMetric("accuracy", higher_is_better=True)
 
 
 def validate_metric(metric: ChainMetric | None) -> None:
-    """Check the name of a chain's metric (CHAIN-39). **Raises** UsageError."""
+    """Check the name of a chain's metric (CHAIN-39).
+
+    Raises:
+        UsageError: The name is empty, too long or reserved, or has control characters.
+    """
     if metric is None:
         return
+
     name = metric.name
-    if not 0 < len(name) <= _LONGEST_NAME or name in ("loss", "height") or min(name) < " ":
+    has_control_characters = any(character < " " for character in name)
+    if not 0 < len(name) <= _LONGEST_NAME or name in ("loss", "height") or has_control_characters:
         raise UsageError(
             f"The chain's metric cannot be called {name!r}; give it a name of 1 to {_LONGEST_NAME} printable "
             "characters, other than loss and height."
@@ -59,5 +65,6 @@ def combine_metric(metric: ChainMetric | None, reported: Iterable[int], faulty: 
     values = [value for value in reported if value != NO_METRIC]
     if metric is None or len(values) <= faulty:
         return None
+
     best_first = sorted(values, reverse=metric.higher_is_better is not False)
     return best_first[max(len(values) // 2, faulty)]

@@ -42,11 +42,14 @@ class Configuration:
 class Plan:
     """A change of a chain that a quorum of its validators must approve (CHAIN-13).
 
-    - ``configured_at``: the height of the block that made the configuration to be replaced; 0 for the genesis. So a
-      plan is carried out at most once, and never on top of a change that its approvers did not know.
-    - ``configuration``: the new validators, params and training settings.
-    - ``admitted``, ``removed``: trainers, in ascending order of key. All other trainers stay.
-    - ``names``: the names of the validators and trainers that it adds (CHAIN-51).
+    Attributes:
+        chain: The chain id.
+        configured_at: The height of the block that made the configuration to be replaced; 0 for the genesis. So a plan
+            is carried out at most once, and never on top of a change that its approvers did not know.
+        configuration: The new validators, params and training settings.
+        admitted: The trainers that it adds, in ascending order of key.
+        removed: The trainers that it removes, in ascending order of key. All other trainers stay.
+        names: The names of the validators and trainers that it adds (CHAIN-51).
     """
 
     chain: Digest

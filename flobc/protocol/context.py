@@ -46,18 +46,30 @@ class Update:
 
     @property
     def score(self) -> float:
-        """The score on which the validators agreed. **Raises** AttributeError if there is none."""
+        """The score on which the validators agreed.
+
+        Raises:
+            AttributeError: The chain's scoring has given no score when this rule runs.
+        """
         self._require_scores()
         return self.score_ppm / PPM
 
     @property
     def scores(self) -> dict[bytes, float]:
-        """Each validator's own score, by its public key. **Raises** AttributeError if there are none."""
+        """Each validator's own score, by its public key.
+
+        Raises:
+            AttributeError: The chain's scoring has given no score when this rule runs.
+        """
         return {validator: score / PPM for validator, score in self._require_scores().items()}
 
     @property
     def loss(self) -> float:
-        """The mean training loss that its trainer states, or NaN. **Raises** AttributeError if none is published."""
+        """The mean training loss that its trainer states, or NaN.
+
+        Raises:
+            AttributeError: The chain does not have ``publish_loss``.
+        """
         if self.stated_loss is None:
             raise AttributeError("trainers state their loss only on a chain with publish_loss")
         return self.stated_loss
@@ -96,6 +108,9 @@ class Context:
     """What a plug-in knows of a round. It has what the nodes that run it have (`flobc docs plugins`).
 
     To test a plug-in, build a context from the attributes that it reads.
+
+    Args:
+        **values: Any of the attributes below. Reading one that was not given raises AttributeError.
 
     Attributes:
         round: The number of the round, from 1.
@@ -152,6 +167,9 @@ class Context:
             if name not in values:
                 others = ", ".join(sorted({*values, *vars(self)} - {"_values"}))
                 raise AttributeError(f"the context of this kind of plug-in has no {name}, only {others}")
-            value = values[name]() if isinstance(values[name], Lazy) else values[name]
-            setattr(self, name, value)
+
+            value = values[name]
+            if isinstance(value, Lazy):
+                value = value()
+            setattr(self, name, value)  # Python then finds it without calling this method again
             return value

@@ -97,6 +97,7 @@ class _Reader:
             raise RemoteProtocolError(
                 "WIRE-3", f"{size} more bytes", f"{len(self.data) - self.offset} bytes before the end"
             )
+
         piece = self.data[self.offset : end]
         self.offset = end
         return piece
@@ -116,9 +117,10 @@ class _Reader:
 class _Packed:
     """How one field is packed.
 
-    - ``code``: its ``struct`` code.
-    - ``length``: the length in bytes, if it is a byte string.
-    - ``members``: the members by their number, if it is an enumeration.
+    Attributes:
+        code: Its ``struct`` code.
+        length: Its length in bytes, if it is a byte string.
+        members: The members by their number, if it is an enumeration.
     """
 
     code: str
@@ -133,14 +135,15 @@ class _PackedFields:
     reports no errors. If a value does not fit, the caller goes field by field, which raises an error that names it.
     """
 
-    def __init__(self, members: Sequence[tuple[str, _Packed]]) -> None:
-        names, fields = zip(*members, strict=True)
+    def __init__(self, by_name: Mapping[str, _Packed]) -> None:
+        fields = by_name.values()
         self._struct = struct.Struct(">" + "".join(field.code for field in fields))
-        self._get = operator.attrgetter(*names)
+        self._get = operator.attrgetter(*by_name)
+        self.size = self._struct.size
+
         # struct silently pads or truncates byte strings and does not know enumerations, so both are checked here
         self._lengths = [(index, field.length) for index, field in enumerate(fields) if field.length is not None]
         self._members = [(index, field.members) for index, field in enumerate(fields) if field.members is not None]
-        self.size = self._struct.size
 
     def pack(self, value: Any) -> bytes | None:
         """Return the bytes of ``value``'s fields, or None if one of them does not fit."""
@@ -160,6 +163,7 @@ class _PackedFields:
         unpacked = self._struct.unpack_from(data, offset)
         if not self._members:
             return unpacked
+
         values = list(unpacked)
         for index, members in self._members:
             member = members.get(values[index])
@@ -198,9 +202,13 @@ def _integer(width: _Width) -> _Form:
             kind = "signed" if signed else "unsigned"
             raise LocalProtocolError("WIRE-1", f"a {kind} {8 * size}-bit integer", repr(value)) from error
 
+    def read(reader: _Reader) -> int:
+        return int.from_bytes(reader.take(size), "big", signed=signed)
+
     code = _INTEGER_CODES.get(size)
-    packed = _Packed(code.lower() if signed else code) if code is not None else None
-    return _Form(write, lambda reader: int.from_bytes(reader.take(size), "big", signed=signed), size, packed)
+    if code is None:
+        return _Form(write, read, size)
+    return _Form(write, read, size, _Packed(code.lower() if signed else code))
 
 
 def _fixed(size: int) -> _Form:
@@ -280,12 +288,14 @@ def _sequence(item: _Form) -> _Form:
             item.write(out, value)
 
     def read(reader: _Reader) -> tuple[Any, ...]:
-        return tuple(map(item.read, itertools.repeat(reader, reader.length(item.minimum or 1))))
+        count = reader.length(max(1, item.minimum))
+        return tuple(map(item.read, itertools.repeat(reader, count)))
 
     form = _Form(write, read, 4)
     packed = item.packed
-    is_integer = packed is not None and packed.length is None and packed.members is None
-    return _pack_integers(form, packed.code) if packed is not None and is_integer else form
+    if packed is not None and packed.length is None and packed.members is None:  # the items are integers
+        return _pack_integers(form, packed.code)
+    return form
 
 
 def _pack_integers(plain: _Form, code: str) -> _Form:
@@ -318,14 +328,17 @@ def _mapping(key: _Form, value: _Form) -> _Form:
             value.write(out, values[item])
 
     def read(reader: _Reader) -> dict[Any, Any]:
+        count = reader.length(max(1, key.minimum + value.minimum))
+
         result: dict[Any, Any] = {}
         previous = b""
-        for index in range(reader.length(max(1, key.minimum + value.minimum))):
+        for index in range(count):
             start = reader.offset
             item = key.read(reader)
             encoded = reader.data[start : reader.offset]
             if index and encoded <= previous:
                 raise RemoteProtocolError("WIRE-6", "keys in ascending order", encoded.hex())
+
             previous = encoded
             result[item] = value.read(reader)
         return result
@@ -341,7 +354,10 @@ def _optional(inner: _Form) -> _Form:
             out.append(b"\x01")
             inner.write(out, value)
 
-    return _Form(write, lambda reader: inner.read(reader) if _read_bool(reader) else None, 1)
+    def read(reader: _Reader) -> Any:
+        return inner.read(reader) if _read_bool(reader) else None
+
+    return _Form(write, read, 1)
 
 
 class Signable:
@@ -351,7 +367,7 @@ class Signable:
     def covered(self) -> bytes:
         """The encoding of all fields except the last, which is what the signature covers."""
         out: list[bytes] = []
-        _record_form(type(self), True).write(out, self)
+        _record_form(type(self), skip_last=True).write(out, self)
         return b"".join(out)
 
 
@@ -366,51 +382,63 @@ def _record_form(cls: type[Any], skip_last: bool = False) -> _Form:
     return form
 
 
+_Run = tuple[dict[str, _Form], _PackedFields | None]
+"""Adjacent fields of a dataclass by name, and what writes and reads them in one call if they have a fixed width."""
+
+
+def _split_runs(fields: Mapping[str, _Form]) -> list[_Run]:
+    """Split the fields of a dataclass wherever they change between fixed and variable width."""
+    runs: list[_Run] = []
+    for _, group in itertools.groupby(fields.items(), key=lambda item: item[1].packed is not None):
+        forms = dict(group)
+        packed = {name: form.packed for name, form in forms.items() if form.packed is not None}
+        runs.append((forms, _PackedFields(packed) if len(packed) > 1 else None))
+    return runs
+
+
 def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
     hints = typing.get_type_hints(cls, include_extras=True)
     names = [field.name for field in dataclasses.fields(cls)]
     if skip_last:
         names = names[:-1]
-    fields = [(name, _form(hints[name])) for name in names]
-    parts: list[tuple[list[tuple[str, _Form]], _PackedFields | None]] = []
-    for is_fixed, group in itertools.groupby(fields, lambda item: item[1].packed is not None):
-        members = list(group)
-        packed = [(name, form.packed) for name, form in members if form.packed is not None]
-        parts.append((members, _PackedFields(packed) if is_fixed and len(members) > 1 else None))
+    fields = {name: _form(hints[name]) for name in names}
+    runs = _split_runs(fields)
 
-    is_covered = issubclass(cls, Signable) and not skip_last
-    last_name, last = fields[-1] if fields else ("", _TEXT)
+    # A signed message caches the encoding of all fields before its signature.
+    signature = names[-1] if issubclass(cls, Signable) and not skip_last else None
 
     def write(out: list[bytes], value: Any) -> None:
-        if is_covered:
+        if signature is not None:
             out.append(value.covered)
-            last.write(out, getattr(value, last_name))
+            fields[signature].write(out, getattr(value, signature))
             return
-        for members, packed in parts:
+
+        for forms, packed in runs:
             whole = None if packed is None else packed.pack(value)
             if whole is not None:
                 out.append(whole)
-            else:  # A value does not fit. Writing field by field raises an error that names it.
-                for name, form in members:
+            else:  # If a value did not fit, writing field by field raises an error that names it.
+                for name, form in forms.items():
                     form.write(out, getattr(value, name))
 
     def read(reader: _Reader) -> Any:
-        values: list[Any] = []
         start = reader.offset
-        for members, packed in parts:
+        values: list[Any] = []
+        for forms, packed in runs:
             unpacked = None if packed is None else packed.unpack(reader.data, reader.offset)
             if packed is not None and unpacked is not None:
                 reader.offset += packed.size
                 values += unpacked
             else:
-                for _, form in members:
+                for form in forms.values():
                     values.append(form.read(reader))
-        made = cls(*values)
-        if is_covered:  # these bytes are the only encoding of the message, so it need not be encoded again
-            made.__dict__["covered"] = reader.data[start : reader.offset - last.minimum]
-        return made
 
-    return _Form(write, read, sum(form.minimum for _, form in fields))
+        record = cls(*values)
+        if signature is not None:  # these bytes are the only encoding of the message, so it need not be encoded again
+            record.__dict__["covered"] = reader.data[start : reader.offset - fields[signature].minimum]
+        return record
+
+    return _Form(write, read, sum(form.minimum for form in fields.values()))
 
 
 _PLAIN: dict[Any, _Form] = {
@@ -422,12 +450,10 @@ _PLAIN: dict[Any, _Form] = {
 
 
 def _form(hint: Any) -> _Form:
-    """Return the form of an annotation.
-
-    **Raises** LocalProtocolError if the annotation has none, which is a bug in the message class.
-    """
+    """Return the form of an annotation. One without a form is a bug in the message class."""
     if hint in _PLAIN:
         return _PLAIN[hint]
+
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
     if origin is Annotated:
@@ -435,22 +461,28 @@ def _form(hint: Any) -> _Form:
         return _integer(meaning) if isinstance(meaning, _Width) else _fixed(meaning.size)
     if origin is Literal:
         return _literal(arguments)
+
     if origin is tuple and len(arguments) == 2 and arguments[1] is Ellipsis:
         return _sequence(_form(arguments[0]))
-    if origin is not None and issubclass(dict, origin if isinstance(origin, type) else int):
+    if isinstance(origin, type) and issubclass(dict, origin):  # dict or Mapping
         return _mapping(_form(arguments[0]), _form(arguments[1]))
     if origin in (typing.Union, types.UnionType) and len(arguments) == 2 and type(None) in arguments:
         inner = arguments[0] if arguments[1] is type(None) else arguments[1]
         return _optional(_form(inner))
+
     if isinstance(hint, type) and issubclass(hint, enum.IntEnum):
         return _enumeration(hint)
-    if dataclasses.is_dataclass(hint) and isinstance(hint, type):
+    if isinstance(hint, type) and dataclasses.is_dataclass(hint):
         return _record_form(hint)
     raise LocalProtocolError("WIRE-1", "an annotation with a canonical form", repr(hint))
 
 
 def encode(value: Any, prefix: bytes = b"") -> bytes:
-    """Return ``prefix``, followed by the canonical encoding of a dataclass (WIRE-1)."""
+    """Return ``prefix``, followed by the canonical encoding of a dataclass (WIRE-1).
+
+    Raises:
+        LocalProtocolError: A value does not fit its annotation.
+    """
     out = [prefix]
     _record_form(type(value)).write(out, value)
     return b"".join(out)
@@ -459,7 +491,8 @@ def encode(value: Any, prefix: bytes = b"") -> bytes:
 def decode(cls: type[T], data: bytes, start: int = 0) -> T:
     """Decode ``data``, from the offset ``start`` on, to an instance of ``cls``.
 
-    **Raises** RemoteProtocolError with the WIRE rule that the bytes break; trailing bytes break WIRE-3.
+    Raises:
+        RemoteProtocolError: The bytes break a WIRE rule, which the error names. Trailing bytes break WIRE-3.
     """
     reader = _Reader(data, start)
     value: T = _record_form(cls).read(reader)
@@ -469,7 +502,11 @@ def decode(cls: type[T], data: bytes, start: int = 0) -> T:
 
 
 def find_end(cls: type[Any], data: bytes, start: int) -> int:
-    """Return the offset after the instance of ``cls`` that begins at ``start``. **Raises** like ``decode``."""
+    """Return the offset after the instance of ``cls`` that begins at ``start``.
+
+    Raises:
+        RemoteProtocolError: The bytes there do not begin with such an instance.
+    """
     reader = _Reader(data, start)
     _record_form(cls).read(reader)
     return reader.offset

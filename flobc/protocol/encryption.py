@@ -13,8 +13,8 @@ all validators. This takes one key agreement for each validator, but only once i
 The encryption needs no checksum of its own, because the Merkle root that the trainer signed covers the encrypted
 chunks.
 
-**Source**: boxes are Diffie-Hellman encryption whose randomness is derived from the message (Fujisaki and Okamoto
-1999). Chunks are encrypted with AES-256 in counter mode (NIST SP 800-38A).
+The boxes are Diffie-Hellman encryption whose randomness is derived from the message (Fujisaki and Okamoto 1999).
+Chunks are encrypted with AES-256 in counter mode (NIST SP 800-38A).
 """
 
 from __future__ import annotations
@@ -43,9 +43,12 @@ class Boxes:
 
 
 def encode_keys(secret: bytes, context: bytes, recipients: Sequence[bytes]) -> bytes:
-    """Return encoded ``Boxes``, with a box that contains ``secret`` for each public key in ``recipients`` (PRIV-2).
+    """Return encoded ``Boxes``, with one box for each recipient (PRIV-2).
 
-    ``context`` names chain and trainer. Boxes that were copied from another trainer are therefore invalid.
+    Args:
+        secret: The 32 bytes that each box contains.
+        context: Names chain and trainer, so that boxes which were copied from another trainer are invalid.
+        recipients: The public keys that can open the boxes, in their order.
     """
     scalar = _derive("BoxScalar", secret + context)
     point = compute_point(scalar)
@@ -54,9 +57,13 @@ def encode_keys(secret: bytes, context: bytes, recipients: Sequence[bytes]) -> b
 
 
 def unwrap_secret(keys: bytes, context: bytes, recipients: Sequence[bytes], reader: Identity) -> bytes | None:
-    """Return the secret in the encoded ``keys``, or None if any box is wrong (PRIV-3).
+    """Return the secret in a trainer's boxes, or None if any box is wrong (PRIV-3).
 
-    ``reader`` must be one of the ``recipients``.
+    Args:
+        keys: The encoded ``Boxes``. They can be any bytes.
+        context: The same as for ``encode_keys``.
+        recipients: The public keys for which there must be boxes, in their order.
+        reader: One of the recipients, with its private key.
     """
     try:
         decoded = decode(Boxes, keys)
@@ -65,12 +72,14 @@ def unwrap_secret(keys: bytes, context: bytes, recipients: Sequence[bytes], read
     shared = reader.agree(decoded.point)
     if shared is None or len(decoded.boxes) != len(recipients):
         return None
-    boxes = list(zip(recipients, decoded.boxes, strict=True))
-    _, own = boxes.pop(recipients.index(reader.public_key))
-    secret = _mask(own, shared, decoded.point, reader.public_key)
+
+    place = recipients.index(reader.public_key)
+    secret = _mask(decoded.boxes[place], shared, decoded.point, reader.public_key)
+
     # If the point is right, so is the box that gave the secret. Checking it would take another key agreement.
-    others = encode(Boxes(decoded.point, tuple(box for _, box in boxes)))
-    return secret if is_secret_of(others, context, [key for key, _ in boxes], secret) else None
+    other_boxes = Boxes(decoded.point, decoded.boxes[:place] + decoded.boxes[place + 1 :])
+    other_recipients = [*recipients[:place], *recipients[place + 1 :]]
+    return secret if is_secret_of(encode(other_boxes), context, other_recipients, secret) else None
 
 
 def is_secret_of(keys: bytes, context: bytes, recipients: Sequence[bytes], secret: bytes) -> bool:
@@ -81,9 +90,13 @@ def is_secret_of(keys: bytes, context: bytes, recipients: Sequence[bytes], secre
 def open_box(keys: bytes, context: bytes, reader: Identity, validators: Sequence[bytes]) -> bytes | None:
     """Return the secret in the first box that the ``reader`` can open, or None if there is none.
 
-    ``validators`` are signing keys in the likely order of the boxes. For such a key, its own place is tried first.
-
     Use this for updates that a quorum has accepted: it has already checked the boxes of all validators (PRIV-3).
+
+    Args:
+        keys: The encoded ``Boxes``.
+        context: The same as for ``encode_keys``.
+        reader: The private key to try.
+        validators: Signing keys in the likely order of the boxes. If the reader is one, its place is tried first.
     """
     try:
         decoded = decode(Boxes, keys)
@@ -92,9 +105,11 @@ def open_box(keys: bytes, context: bytes, reader: Identity, validators: Sequence
     shared = reader.agree(decoded.point)
     if shared is None:
         return None
-    own = validators.index(reader.public_key) if reader.public_key in validators else 0
-    for box in (*decoded.boxes[own:], *decoded.boxes[:own]):
+
+    first = validators.index(reader.public_key) if reader.public_key in validators else 0
+    for box in decoded.boxes[first:] + decoded.boxes[:first]:
         secret = _mask(box, shared, decoded.point, reader.public_key)
+        # The point is derived from the secret, so only the true secret gives it again.
         if decoded.point == compute_point(_derive("BoxScalar", secret + context)):
             return secret
     return None
@@ -126,10 +141,8 @@ def compute_check(secret: bytes, context: bytes) -> bytes:
 def compute_tag(key: bytes, index: int, data: bytes) -> bytes:
     """Return 16 bytes that are different for other ``data`` with the same 32-byte ``key`` and ``index`` (PRIV-5).
 
-    This takes a fifth of the time of a hash. But the tags must stay as secret as the key, because several tags would
-    reveal it.
-
-    **Source**: GMAC (NIST SP 800-38D).
+    This is GMAC (NIST SP 800-38D), which takes a fifth of the time of a hash. But the tags must stay as secret as the
+    key, because several tags would reveal it.
     """
     return AESGCM(key).encrypt(index.to_bytes(12, "big"), b"", data)
 
@@ -137,8 +150,11 @@ def compute_tag(key: bytes, index: int, data: bytes) -> bytes:
 def encrypt_chunk(secret: bytes, context: bytes, index: int, data: bytes) -> bytes:
     """Encrypt chunk ``index``, or decrypt it; both are the same operation (PRIV-4).
 
-    With another ``context``, the result is different. So a trainer cannot pass off the encrypted update of another
-    trainer as its own.
+    Args:
+        secret: The update's secret.
+        context: Identifies the update, so that a trainer cannot pass off another trainer's encrypted update as its own.
+        index: The chunk's number, which selects its key stream.
+        data: The plain or the encrypted chunk.
     """
     return apply_key_stream(_derive("ChunkKey", secret + context), index, data)
 

@@ -17,7 +17,7 @@ from flobc.protocol.chain_metric import ACCURACY, ChainMetric, validate_metric
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.names import validate_member_names
-from flobc.protocol.parameter_fields import validate_parameters
+from flobc.protocol.parameter_fields import divide_up, validate_parameters
 from flobc.protocol.params import (
     AUTO,
     COORDINATE_RULES,
@@ -27,12 +27,9 @@ from flobc.protocol.params import (
     MAX_VALIDATORS,
     ChainParams,
 )
-from flobc.protocol.sync_schemes import get_scheme
-from flobc.protocol.update_protection import (
-    get_protection,
-    validate_protection,
-)
-from flobc.protocol.versions import has_other_version, is_current_protocol, require_current
+from flobc.protocol.sync_schemes import SyncParams, get_scheme
+from flobc.protocol.update_protection import get_protection, validate_protection
+from flobc.protocol.versions import has_other_version, require_current
 
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
@@ -107,7 +104,7 @@ class ModelSpec:
     @property
     def num_chunks(self) -> int:
         """The number of chunks of the flat vector."""
-        return -(-self.size // self.chunk_size)
+        return divide_up(self.size, self.chunk_size)
 
     @property
     def has_statistics(self) -> bool:
@@ -128,15 +125,30 @@ class ModelSpec:
     def count_head(self) -> int:
         """Return the size of the last two trained tensors, or of the last one, as far as they are small (AGG-35)."""
         sizes = [prod(tensor.shape) for tensor in self.tensors if tensor.kind == "train"]
-        return next((head for head in (sum(sizes[-2:]), sum(sizes[-1:])) if 16 * head <= sum(sizes)), 0)
+        for head in (sum(sizes[-2:]), sum(sizes[-1:])):
+            if 16 * head <= sum(sizes):
+                return head
+        return 0
 
 
 @dataclasses.dataclass(frozen=True)
 class Genesis:
     """Block 0: the model, the members and the params. Its digest is the chain id (CHAIN-1).
 
-    ``task`` and ``training`` tell trainers what to train and with which settings; the protocol only hashes them.
-    ``salt`` distinguishes chains that are otherwise equal.
+    Attributes:
+        version: The protocol version. It comes first, so that every release can read it (CHAIN-31).
+        name: The chain's name, for people.
+        task: What trainers train. The protocol only hashes it.
+        training: The settings with which they train. The protocol only hashes them.
+        salt: Distinguishes chains that are otherwise equal.
+        model: The model's tensors and chunks.
+        initial_model: The digest of the model from which round 1 starts.
+        validators: The first validators, in ascending order of key.
+        trainers: The first trainers, in ascending order of key.
+        params: The first consensus params.
+        code: The digest of the task's code and requirements; empty for a task that is part of FLoBC (CHAIN-30).
+        metric: What blocks state beside the loss, or None if the task has only a loss (CHAIN-39).
+        names: The names of the validators and trainers (CHAIN-50).
     """
 
     version: U16
@@ -150,11 +162,8 @@ class Genesis:
     trainers: tuple[Key, ...]
     params: ChainParams
     code: bytes = b""
-    """The digest of the task's code and requirements; empty for a task that is part of FLoBC (CHAIN-30)."""
     metric: ChainMetric | None = ACCURACY
-    """What blocks state beside the loss, or None if the task has only a loss (CHAIN-39)."""
     names: dict[Key, str] = dataclasses.field(default_factory=dict, hash=False)
-    """The names of the validators and trainers (CHAIN-50)."""
 
     @property
     def metric_name(self) -> str:
@@ -163,13 +172,24 @@ class Genesis:
 
 
 def decode_genesis(data: bytes, source: str, release: str | None = None) -> Genesis:
-    """Return the genesis in bytes that were read from ``source``, which may name its ``release`` (CHAIN-31).
+    """Return the genesis in these bytes (CHAIN-31).
 
-    **Raises** VersionError if it has another protocol version, and RemoteProtocolError if it is damaged.
+    Args:
+        data: The encoded genesis.
+        source: Where the bytes were read, for messages.
+        release: The release that the source names as its writer, if any.
+
+    Raises:
+        VersionError: The genesis has another protocol version.
+        RemoteProtocolError: The bytes are damaged.
     """
-    version = int.from_bytes(data[:2], "big")
-    if has_other_version(data) or not is_current_protocol((genesis := decode(Genesis, data)).version):
-        require_current(version, f"The chain in {source}", release)
+    subject = f"The chain in {source}"
+    # Another version may have another layout, so it is refused before decoding could call it damaged.
+    if has_other_version(data):
+        require_current(int.from_bytes(data[:2], "big"), subject, release)
+
+    genesis = decode(Genesis, data)
+    require_current(genesis.version, subject, release)
     return genesis
 
 
@@ -181,10 +201,12 @@ def get_chain_id(genesis: Genesis) -> bytes:
 def validate_genesis(genesis: Genesis) -> None:
     """Check that a chain can run with this genesis (CHAIN-2..CHAIN-4).
 
-    **Raises** UsageError, which names the field, what was expected and what was found.
+    Raises:
+        UsageError: It cannot. The message names the field, what was expected and what was found.
     """
     require_current(genesis.version, "The genesis")
     _validate_model_and_members(genesis)
+
     validate_protection(genesis.params, len(genesis.validators))
     validate_admission(genesis.params, len(genesis.trainers))
     validate_parameters(genesis.params)
@@ -199,6 +221,7 @@ def _validate_model_and_members(genesis: Genesis) -> None:
         )
     _validate_model(genesis.model)
     validate_metric(genesis.metric)
+
     validate_keys("trainers", genesis.trainers, "genesis")
     validate_validators(genesis.validators, genesis.trainers, "genesis")
     validate_member_names(genesis.names, (genesis.validators, genesis.trainers), "genesis")
@@ -207,7 +230,12 @@ def _validate_model_and_members(genesis: Genesis) -> None:
 def validate_agreements(params: ChainParams, where: str) -> None:
     """Check the agreed sizes and the trainers that are known to differ (AGG-W9, TRUST-25).
 
-    ``where`` says whether they are those of a genesis or of a plan. **Raises** UsageError.
+    Args:
+        params: The params that hold both lists.
+        where: "genesis" or "plan", for messages.
+
+    Raises:
+        UsageError: A list is too long or has an invalid key, or a size is 0.
     """
     differing = params.scoring.known_to_differ
     if len(differing) > MAX_KNOWN_TO_DIFFER:
@@ -216,6 +244,7 @@ def validate_agreements(params: ChainParams, where: str) -> None:
             "name fewer."
         )
     validate_keys("trainers that are known to differ", differing, where)
+
     sizes = params.weights.sizes
     if len(sizes) > MAX_AGREED_SIZES:
         raise UsageError(f"The {where} has {len(sizes)} agreed sizes, but the limit is {MAX_AGREED_SIZES}; name fewer.")
@@ -227,10 +256,12 @@ def validate_agreements(params: ChainParams, where: str) -> None:
 def validate_codec(params: ChainParams) -> None:
     """Check that a chain names its codec, and that its aggregation rule works with it (AGG-19).
 
-    **Raises** UsageError.
+    Raises:
+        UsageError: The codec is still ``auto``, or it drops what the rule compares.
     """
     if params.codec == AUTO:
         raise UsageError("A chain must name its codec; leave out --codec auto, which only a new chain can choose.")
+
     rule = params.aggregation.rule
     if params.codec in ("sign", "sparse") and rule == "excess_filter":
         raise UsageError(
@@ -250,6 +281,7 @@ def _validate_model(model: ModelSpec) -> None:
         raise UsageError("The model's size or its chunk size is 0. Give the model at least one trainable tensor.")
     if model.num_chunks > MAX_CHUNKS:
         raise UsageError(f"The model has {model.num_chunks} chunks, but the limit is {MAX_CHUNKS}; use larger chunks.")
+
     for tensor in model.tensors:
         if len(tensor.shape) > MAX_RANK:
             raise UsageError(
@@ -261,28 +293,48 @@ def _validate_model(model: ModelSpec) -> None:
                 f"The {tensor.kind} tensor {tensor.name!r} has a digest of {len(tensor.digest)} bytes. A frozen tensor "
                 "needs a digest of 32 bytes, and any other tensor an empty digest. Create the genesis again."
             )
+
     if not model.count("train"):
         raise UsageError("The model has no parameter to learn; give it at least one.")
-    held = model.count("train", "buffer", "variance")
-    if held != model.size:
+    total = model.count("train", "buffer", "variance")
+    if total != model.size:
         raise UsageError(
-            f"The model's tensors have {held} coordinates, but the genesis states {model.size}; create a new genesis."
+            f"The model's tensors have {total} coordinates, but the genesis states {model.size}; create a new genesis."
         )
 
 
 def validate_validators(validators: Sequence[bytes], trainers: Collection[bytes], where: str) -> None:
-    """Check the validators of a genesis or a plan; ``where`` says which (CHAIN-2). **Raises** UsageError."""
+    """Check the validators of a genesis or a plan (CHAIN-2).
+
+    Args:
+        validators: Their public keys.
+        trainers: The keys of the chain's trainers.
+        where: "genesis" or "plan", for messages.
+
+    Raises:
+        UsageError: There are none or too many, or a key is invalid, out of order or also a trainer's.
+    """
     if not validators:
         raise UsageError(f"A chain needs at least one validator; add one to the {where}.")
     if len(validators) > MAX_VALIDATORS:
         raise UsageError(f"The {where} names {len(validators)} validators, but the limit is {MAX_VALIDATORS}.")
+
     validate_keys("validators", validators, where)
     if not set(validators).isdisjoint(trainers):
         raise UsageError("A key is both validator and trainer; give every node its own key.")
 
 
 def validate_keys(role: str, keys: Sequence[bytes], where: str) -> None:
-    """Check that keys are valid, distinct and in ascending order (CHAIN-2). **Raises** UsageError."""
+    """Check that keys are valid, distinct and in ascending order (CHAIN-2).
+
+    Args:
+        role: Whose keys they are, such as "validators", for messages.
+        keys: The public keys.
+        where: What names them, such as "genesis", for messages.
+
+    Raises:
+        UsageError: A key is invalid, repeated or out of order.
+    """
     if list(keys) != sorted(set(keys)):
         raise UsageError(
             f"The {where} {role} must be distinct keys in ascending order; sort them and remove duplicates."
@@ -292,15 +344,19 @@ def validate_keys(role: str, keys: Sequence[bytes], where: str) -> None:
 
 
 def validate_admission(params: ChainParams, members: int) -> None:
-    """Check that a chain can run with ``members`` trainers. **Raises** UsageError."""
+    """Check that a chain can run with ``members`` trainers.
+
+    Raises:
+        UsageError: Invitations lack a valid operator, a limit on trainers is exceeded, or no round could close.
+    """
     admission = params.admission
-    sync = params.sync
     if admission.mode == "invite" and admission.operator is None:
         raise UsageError(
             "Admission by invitation needs the operator's key in the genesis; add the key or choose 'open'."
         )
     if admission.operator is not None:
         _validate_key("operator", admission.operator, "genesis")
+
     if params.scoring.has_phase and admission.max_trainers > MAX_JOINT_TRAINERS:
         raise UsageError(
             f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
@@ -310,10 +366,16 @@ def validate_admission(params: ChainParams, members: int) -> None:
         raise UsageError(
             f"The chain would have {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."
         )
-    if admission.mode != "allowlist":
-        return
+
+    if admission.mode == "allowlist":
+        _validate_allowlist(params.sync, members)
+
+
+def _validate_allowlist(sync: SyncParams, members: int) -> None:
+    """Check that this many trainers can close a round, because no others can join them."""
     if not members:
         raise UsageError("An allowlist without trainers would admit nobody; name at least one trainer.")
+
     maximum = members * (1 if get_scheme(sync).is_lockstep else sync.max_updates_per_round)
     if sync.min_updates > maximum:
         raise UsageError(

@@ -3,8 +3,8 @@
 All signing and verifying goes through one library, PyNaCl (libsodium). Implementations of Ed25519 disagree about
 unusual keys and signatures, and validators that disagree about a single signature would fork the chain.
 
-**Source**: RFC 8032. This module also rejects keys for which one signature is valid for many messages. It accepts a key
-only in its canonical encoding. Secrets are agreed on with X25519 (RFC 7748), after both keys were converted to
+Signatures follow RFC 8032. This module also rejects keys for which one signature is valid for many messages, and keys
+that are not in their canonical encoding. Secrets are agreed on with X25519 (RFC 7748), after both keys are converted to
 Curve25519. Thormarker (2021) proves that one key pair may be used for both.
 """
 
@@ -59,7 +59,8 @@ class Identity:
     def from_seed(cls, seed: bytes) -> Identity:
         """Return the identity that belongs to a 32-byte secret seed.
 
-        **Raises** LocalProtocolError if the seed has another length.
+        Raises:
+            LocalProtocolError: The seed has another length.
         """
         if len(seed) != SEED_BYTES:
             raise LocalProtocolError(_RULE, f"a seed of {SEED_BYTES} bytes", f"{len(seed)} bytes")
@@ -134,7 +135,8 @@ def validate_public_key(key: bytes) -> None:
     A valid key has 32 bytes and a reduced y coordinate. It is a point on the curve and in the subgroup of prime order,
     which excludes all points of small order.
 
-    **Raises** RemoteProtocolError (rule ``WIRE-13``).
+    Raises:
+        RemoteProtocolError: The key is not valid (WIRE-13).
     """
     if len(key) != PUBLIC_KEY_BYTES:
         raise RemoteProtocolError(_RULE, f"a public key of {PUBLIC_KEY_BYTES} bytes", f"{len(key)} bytes")

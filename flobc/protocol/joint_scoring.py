@@ -13,7 +13,7 @@ a minority's data, which only one validator may have. The chain believes that on
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 
-**Source**: spec/JOINT.md; ADRs 44 and 60 have the measurements behind the numbers.
+spec/JOINT.md has the rules. ADRs 44 and 60 have the measurements behind the numbers.
 """
 
 from __future__ import annotations
@@ -77,6 +77,8 @@ def read_loss(bits: int) -> int:
     """
     exponent = (bits >> 23) & 0xFF
     fraction = bits & 0x7FFFFF
+
+    # A normal number has an implicit leading 1. A subnormal one already counts units of 2^-149.
     size = (fraction | 0x800000) << (exponent - 1) if exponent else fraction
     return -size if bits >> 31 else size
 
@@ -100,7 +102,11 @@ def compute_progress(measured: Measurement) -> int:
     750000
     """
     constant = read_loss(measured.constant)
-    return max(0, min((constant - read_loss(measured.parent)) * PPM // abs(constant), PPM)) if constant else 0
+    if not constant:
+        return 0
+
+    progress = (constant - read_loss(measured.parent)) * PPM // abs(constant)
+    return max(0, min(progress, PPM))
 
 
 def compute_evidence(
@@ -117,44 +123,55 @@ def compute_evidence(
 ) -> list[int]:
     """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
 
-    ``scores`` and ``progress`` have an item for each validator. The others have one for each update: its
-    norm after discount and clipping in any common unit, its weight, its trainer's trust before the round, and whether
-    its trainer is established. ``active`` counts the established trainers, also active ones without an update.
-    ``doubted`` is from ``count_doubted``, and ``lone_validator`` is the param, in 1e-6.
+    Args:
+        scores: For each validator, its score of each update, in 1e-6.
+        lengths: Each update's norm after discount and clipping, in any common unit.
+        weights: Each update's weight, in any common unit.
+        trust: The trust of each update's trainer before the round, in 1e-6.
+        is_established: For each update, whether its trainer is established.
+        active: The number of established trainers, including active ones without an update.
+        doubted: The result of ``count_doubted``.
+        progress: Each validator's result of ``compute_progress``.
+        lone_validator: The param of this name, in 1e-6.
 
-    Three of four validators find that the last update undoes their training:
+    Examples:
+        Three of four validators find that the last update undoes their training:
 
-    >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
-    >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "doubted": 1}
-    >>> compute_evidence(scores, trust=[PPM] * 3, progress=[0] * 4, lone_validator=PPM, **shared)
-    [2000000, 1000000, -500000]
+        >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
+        >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "doubted": 1}
+        >>> compute_evidence(scores, trust=[PPM] * 3, progress=[0] * 4, lone_validator=PPM, **shared)
+        [2000000, 1000000, -500000]
 
-    It undoes a sixth of what the others bring. A progress of a half allows a quarter, so it is protected:
+        It undoes a sixth of what the others bring. A progress of a half allows a quarter, so it is protected:
 
-    >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
-    0
+        >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
+        0
     """
     rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[doubted] for column in ranked]
     evidence = list(gains)
 
+    # A lone update is of use by the best validator's score, and does harm by the one that counts.
     lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[doubted] < 0]
     cost = -sum(weights[index] * gains[index] for index in lone)
     gained = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
     common = median_low(progress)
+
     for index in lone:
         # A true minority costs the others more as the loss falls, about with the square of the progress. So a liar's
         # accomplices get no budget for a model that only guesses. Among a few sites, all updates can be lone and none
         # gains. There, the model fits an honest site's data, but not data with a mistake.
         own = max(value for row, value in zip(rows, progress, strict=True) if row[index] >= PPM)
         allowed = max(gained * common**2, weights[index] * SITE_HARM * min(own, common) ** 2)
-        if budget := allowed * lone_validator // PPM**3:
+        budget = allowed * lone_validator // PPM**3
+        if budget:
             # The steepest evidence keeps the recovery of trust (TRUST-20) from holding the cost far above the budget.
             unused = (budget - cost) * MAX_EVIDENCE // budget
             # An unused budget only restores trust. A reserve from harmless rounds would pay for any harm in the others.
             restoring = MAX_EVIDENCE * max(0, INITIAL_TRUST - trust[index]) // INITIAL_TRUST
             evidence[index] = max(evidence[index], min(unused, restoring))
+
     return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
 
 
@@ -167,28 +184,38 @@ def _compute_gains(
     """
     products = [score * length for score, length in zip(scores, lengths, strict=True)]
     usual = sorted(itertools.compress(products, is_established))
+
     # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault
     # of theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
     position = max(len(usual) // 2, active // 3)
     shared = min(0, usual[position]) if position < len(usual) else 0
+
     size = max(1, median_high(map(abs, usual)))
     return [(product - shared) * PPM // size for product in products]
 
 
 def extend_losses(recent: RecentLosses, measurements: Mapping[bytes, Measurement]) -> dict[bytes, tuple[int, ...]]:
     """Return each validator's last losses, with the parent's loss in these measurements as the newest (JOINT-8)."""
-    extended = {key: (*recent.get(key, ()), own.parent)[-RECENT_ROUNDS:] for key, own in measurements.items()}
-    return dict(sorted({**recent, **extended}.items()))
+    extended = dict(recent)
+    for validator, measurement in measurements.items():
+        losses = (*recent.get(validator, ()), measurement.parent)
+        extended[validator] = losses[-RECENT_ROUNDS:]
+    return dict(sorted(extended.items()))
 
 
 def compute_limit(params: ScoringParams, recent: Sequence[int], *, has_statistics: bool) -> int:
     """Return the highest loss to which a validator does not object, in 2^-149 (JOINT-8).
 
-    ``recent`` are its losses of the last parents, oldest first, as bits.
+    Args:
+        params: The params with the margin ``max_regression_ppm``.
+        recent: The validator's losses of the last parents, oldest first, as bits of binary32.
+        has_statistics: Whether the model has running statistics.
     """
     losses = [read_loss(bits) for bits in recent]
     if has_statistics:  # running statistics need some rounds to approach the data, and the loss may rise until then
-        losses = [losses[0] + abs(losses[0])] * (RECENT_ROUNDS - len(losses)) + losses
+        doubled_first = losses[0] + abs(losses[0])
+        losses = [doubled_first] * (RECENT_ROUNDS - len(losses)) + losses
+
     # The margin also applies to a parent above the mean. Otherwise noise would refuse even the shortest step.
     level = max(losses[-1], sum(losses) // len(losses))
     return level + abs(level) * params.max_regression_ppm // PPM
@@ -203,20 +230,27 @@ def is_regression(
     has_statistics: bool = False,
 ) -> bool:
     """Return whether all but ``doubted`` validators find the model above their limits (JOINT-8)."""
-    consents = sum(
-        read_loss(own.model) <= compute_limit(params, recent[key], has_statistics=has_statistics)
-        for key, own in measurements.items()
-    )
-    return bool(params.max_regression_ppm) and consents <= doubted
+    if not params.max_regression_ppm:
+        return False
+
+    consents = 0
+    for validator, measurement in measurements.items():
+        limit = compute_limit(params, recent[validator], has_statistics=has_statistics)
+        consents += read_loss(measurement.model) <= limit
+    return consents <= doubted
 
 
 def has_risen(params: ScoringParams, measurements: Mapping[bytes, Measurement], doubted: int, margins: int = 0) -> bool:
     """Return whether all but ``doubted`` validators find the loss above the parent's by over ``margins`` (JOINT-8).
 
-    **Source**: adaptive restart; O'Donoghue and Candes, arXiv 1204.3982.
+    This is the test of adaptive restart (O'Donoghue and Candes, arXiv 1204.3982).
     """
-    pairs = ((read_loss(own.parent), read_loss(own.model)) for own in measurements.values())
-    consents = sum(
-        model <= parent + abs(parent) * margins * params.max_regression_ppm // PPM for parent, model in pairs
-    )
-    return bool(params.max_regression_ppm) and consents <= doubted
+    if not params.max_regression_ppm:
+        return False
+
+    consents = 0
+    for measurement in measurements.values():
+        parent_loss = read_loss(measurement.parent)
+        limit = parent_loss + abs(parent_loss) * margins * params.max_regression_ppm // PPM
+        consents += read_loss(measurement.model) <= limit
+    return consents <= doubted

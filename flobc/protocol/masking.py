@@ -7,8 +7,8 @@ the sum. So each trainer gives the validators shares of all its seeds, and they 
 That alone would expose an update that arrives late, because all its masks are then known. So each trainer also adds the
 mask of an *own* seed, which validators open only for the updates in the sum. For no trainer are all seeds ever opened.
 
-**Source**: Bonawitz and others, CCS 2017 (doi 10.1145/3133956.3133982), with the committee of Ma and others, IEEE S&P
-2023 (arXiv 2308.09883). spec/MASK.md lists the differences.
+This is the protocol of Bonawitz and others (CCS 2017, doi 10.1145/3133956.3133982), with the committee of Ma and others
+(IEEE S&P 2023, arXiv 2308.09883). spec/MASK.md lists the differences.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from flobc.protocol.encoding import I32, U16, U32, U64, Digest, Key, tagged
 from flobc.protocol.encryption import apply_key_stream
 from flobc.protocol.genesis import ModelSpec, place_tensors
 from flobc.protocol.identity import Identity
+from flobc.protocol.parameter_fields import divide_up
 from flobc.protocol.secret_sharing import SCALAR_BYTES, derive_scalar, split_secret
 
 SEGMENTS_PER_KIND = 64
@@ -62,7 +63,9 @@ class Cohort:
 
     def get_masking_key(self, member: bytes) -> bytes | None:
         """Return the masking key of a trainer or validator, or None if it is not in the cohort."""
-        return self.trainers[member].masking_key if member in self.trainers else self.validators.get(member)
+        if member in self.trainers:
+            return self.trainers[member].masking_key
+        return self.validators.get(member)
 
 
 @dataclass(frozen=True)
@@ -88,8 +91,11 @@ class Seeds:
 class Unmasking:
     """All that is needed to turn a round's masked updates into their weighted mean (MASK-11).
 
-    ``seeds`` are those whose masks do not cancel. ``exponents`` are the cohort's, and ``divisor`` is the D of MASK-8.
-    ``peaks`` has the open sum of the peaks for each segment.
+    Attributes:
+        seeds: The seeds whose masks do not cancel in the sum.
+        exponents: The cohort's ranges, as powers of two.
+        divisor: The number by which the sum is divided, the D of MASK-8.
+        peaks: The open sum of the trainers' peaks, for each segment.
     """
 
     seeds: Seeds
@@ -129,20 +135,24 @@ def deal(trainer: Party, threshold: int) -> Dealing:
         split_secret(seed, _derive_coefficients(trainer, other, threshold - 1), len(validators))
         for other, seed in seeds.items()
     ]
+
     boxes = []
     digests = []
-    for (validator, masking_key), shares in zip(validators.items(), zip(*by_seed, strict=True), strict=True):
+    for place, (validator, masking_key) in enumerate(validators.items()):
+        shares = [all_shares[place] for all_shares in by_seed]
         shared = trainer.masking.agree_with_key(masking_key)
         boxes.append(_apply_box_key(shared + trainer.base + trainer.key + validator, b"".join(shares)))
-        digests.append(compute_share_digest(shares, [True] * len(shares)))
-    return Dealing(sort_seeds([(trainer.key, *item) for item in seeds.items()]), b"".join(boxes), tuple(digests))
+        digests.append(compute_share_digest(shares, opened=[True] * len(shares)))
+
+    signed_seeds = sort_seeds([(trainer.key, other, seed) for other, seed in seeds.items()])
+    return Dealing(signed_seeds, b"".join(boxes), tuple(digests))
 
 
 def sort_seeds(seeds: Sequence[tuple[bytes, bytes, bytes]]) -> Seeds:
-    """Sort seeds by their sign. Each comes after the trainer that used it, and the trainer with which it did."""
+    """Sort items (trainer, other trainer, seed) by sign. Of each pair, the trainer with the lower key adds the mask."""
     return Seeds(
-        tuple(seed for trainer, other, seed in seeds if trainer <= other),
-        tuple(seed for trainer, other, seed in seeds if trainer > other),
+        added=tuple(seed for trainer, other, seed in seeds if trainer <= other),
+        subtracted=tuple(seed for trainer, other, seed in seeds if trainer > other),
     )
 
 
@@ -167,14 +177,22 @@ def open_box(validator: Party, trainer: bytes, boxes: bytes, listed: Collection[
     """Return a validator's item for a listed trainer: its share of each opened seed, and the leaf of each other one.
 
     The result means nothing unless it gives the share digest in the update's header.
+
+    Args:
+        validator: The validator that opens its box.
+        trainer: The key of the trainer that dealt the shares.
+        boxes: The first chunk of this trainer's payload. It can be any bytes.
+        listed: The trainers whose updates are in the sum.
     """
     cohort = validator.cohort
     size_bytes = SCALAR_BYTES * len(cohort.trainers)
     start = size_bytes * list(cohort.validators).index(validator.key)
-    shared = validator.masking.agree_with_key(cohort.trainers[trainer].masking_key)
     box = boxes[start : start + size_bytes].ljust(size_bytes, b"\0")
+
+    shared = validator.masking.agree_with_key(cohort.trainers[trainer].masking_key)
     data = _apply_box_key(shared + validator.base + trainer + validator.key, box)
     shares = [data[at : at + SCALAR_BYTES] for at in range(0, size_bytes, SCALAR_BYTES)]
+
     pairs = zip(shares, list_opened(cohort, trainer, listed), strict=True)
     return tuple(share if is_opened else _compute_leaf(share) for share, is_opened in pairs)
 
@@ -205,7 +223,7 @@ def encode_peak(largest: float, exponent: int, random: int) -> int:
     a sum of peaks is as random as the one with the fewest zeros, and tells nothing about the others. A sum of the
     magnitudes would not do: beside the sum of the updates, it would be a second equation for a tensor of one number.
 
-    **Source**: the private maximum of Prio; Corrigan-Gibbs and Boneh, NSDI 2017 (arXiv 1703.06255).
+    This is the private maximum of Prio (Corrigan-Gibbs and Boneh, NSDI 2017, arXiv 1703.06255).
 
     >>> peaks = [encode_peak(largest, 1, random=0x9E3779B97F4A7C15) for largest in (0.0, 0.1, 0.9)]
     >>> [decode_peak(peak) for peak in peaks], decode_peak(sum(peaks) % 2**64)
@@ -213,15 +231,20 @@ def encode_peak(largest: float, exponent: int, random: int) -> int:
     """
     if not largest:
         return 0
-    change = max(-MAX_CHANGE, min(math.ceil(math.log2(largest)) + HEADROOM_BITS - exponent, MAX_CHANGE))
-    return (random << 64 - _BITS_PER_CHANGE * (change + MAX_CHANGE + 1)) % 2**64
+
+    needed_exponent = math.ceil(math.log2(largest)) + HEADROOM_BITS
+    change = max(-MAX_CHANGE, min(needed_exponent - exponent, MAX_CHANGE))
+    zeros = 64 - _BITS_PER_CHANGE * (change + MAX_CHANGE + 1)
+    return (random << zeros) % 2**64
 
 
 def decode_peak(peak: int) -> int:
     """Return the change of a range's exponent for which a sum of peaks asks; 0 if no update has moved (MASK-12)."""
     if not peak:
         return 0
-    zeros = (peak & -peak).bit_length() - 1
+
+    lowest_one = peak & -peak
+    zeros = lowest_one.bit_length() - 1
     return min((63 - zeros) // _BITS_PER_CHANGE - MAX_CHANGE, MAX_CHANGE)
 
 
@@ -244,8 +267,10 @@ def list_segment_ends(model: ModelSpec) -> tuple[int, ...]:
     ends: list[int] = []
     for kind in ("train", "buffer", "variance"):
         stops = [stop for tensor, _, stop in places if tensor.kind == kind]
-        tensors = max(1, -(-len(stops) // SEGMENTS_PER_KIND))
-        ends += [stops[min(first + tensors, len(stops)) - 1] for first in range(0, len(stops), tensors)]
+        tensors_per_segment = max(1, divide_up(len(stops), SEGMENTS_PER_KIND))
+        for first in range(0, len(stops), tensors_per_segment):
+            segment = stops[first : first + tensors_per_segment]
+            ends.append(segment[-1])
     return tuple(ends)
 
 
@@ -253,7 +278,7 @@ def build_first_cohort(model: ModelSpec) -> Cohort:
     """Return the cohort of the genesis: no members, and the first ranges (MASK-12)."""
     trained = model.count("train")
     exponents = (FIRST_EXPONENT if end <= trained else FIRST_STATISTICS_EXPONENT for end in list_segment_ends(model))
-    return Cohort({}, {}, tuple(exponents))
+    return Cohort(trainers={}, validators={}, exponents=tuple(exponents))
 
 
 def derive_masking_key(identity: Identity, entropy: bytes) -> Identity:

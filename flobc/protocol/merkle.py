@@ -5,7 +5,7 @@ result equals the RFC's recursive definition, which splits at the largest power 
 
 The leaves of a payload's tree are not its chunks, but their BLAKE3 digests, which take half of the time (ADR 29).
 
-**Source**: RFC 6962 section 2.1; verification is RFC 9162 section 2.1.3.2.
+RFC 6962 defines the tree in section 2.1, and RFC 9162 the verification of a proof in section 2.1.3.2.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ def root_of_hashes(hashes: Sequence[bytes]) -> bytes:
 def inclusion_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
     """Return the inclusion proof of one leaf: the sibling hashes from the leaf at ``index`` up to the root.
 
-    **Raises** LocalProtocolError (rule ``WIRE-14``) if there is no such leaf.
+    Raises:
+        LocalProtocolError: There is no such leaf (WIRE-14).
     """
     if not 0 <= index < len(leaves):
         raise LocalProtocolError("WIRE-14", f"a leaf index below {len(leaves)}", str(index))
@@ -67,7 +68,8 @@ def inclusion_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
 
 def proofs_from_hashes(hashes: Sequence[bytes]) -> list[tuple[bytes, ...]]:
     """Return the inclusion proof of every leaf, computed from the hashes of the leaves."""
-    return list(map(MerkleTree(hashes).prove, range(len(hashes))))
+    tree = MerkleTree(hashes)
+    return [tree.prove(index) for index in range(len(hashes))]
 
 
 class MerkleTree:
@@ -81,29 +83,46 @@ class MerkleTree:
 
     def prove(self, index: int) -> tuple[bytes, ...]:
         """Return the sibling hashes from the leaf at ``index`` up to the root."""
-        levels = enumerate(self._levels)
-        return tuple(level[sibling] for height, level in levels if (sibling := index >> height ^ 1) < len(level))
+        path = []
+        for level in self._levels:
+            sibling = index ^ 1
+            if sibling < len(level):  # a last node may have none
+                path.append(level[sibling])
+            index >>= 1
+        return tuple(path)
 
 
 def verify_inclusion(leaf: bytes, index: int, size: int, proof: Sequence[bytes], root: bytes) -> bool:
-    """Return whether ``proof`` proves that a tree with this ``root`` and ``size`` leaves has ``leaf`` at ``index``."""
+    """Return whether a proof shows that a tree contains a leaf at this position.
+
+    Args:
+        leaf: The leaf itself, not its hash.
+        index: Its position, from 0.
+        size: The number of leaves in the tree.
+        proof: The sibling hashes from the leaf up to the root.
+        root: The trusted root of the tree.
+    """
     if not 0 <= index < size:
         return False
+
+    # The positions of the current node and of the last node, in the current level.
     node = index
     last = size - 1
     digest = leaf_hash(leaf)
     for sibling in proof:
-        if last == 0:
+        if last == 0:  # the proof is too long
             return False
+
         if node & 1 or node == last:
             digest = _node_hash(sibling, digest)
-            while not node & 1 and node:
+            while node and not node & 1:  # a last node has moved up unchanged until it met this sibling
                 node >>= 1
                 last >>= 1
         else:
             digest = _node_hash(digest, sibling)
         node >>= 1
         last >>= 1
+
     return last == 0 and digest == root
 
 

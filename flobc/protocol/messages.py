@@ -123,13 +123,15 @@ class UpdateHeader(Signed):
 
     The update is the difference between the trainer's new model and the certified model of ``base_height``.
 
-    - ``k``: the number of this update among the trainer's updates from the same base, from 0.
-    - ``norm``: the norm of the decoded update in units of 2^-24 (AGG-8).
-    - ``size_bytes``: the total size of the chunks.
-    - ``payload_root``: the Merkle root over the chunks.
-    - ``updates``: how many updates the trainer has published on this chain, including this one (PRIV-16).
-    - ``masking``: None unless the chain has secure aggregation. Then ``norm`` is 0.
-    - ``loss``: the mean training loss in 1e-6, if the chain publishes it and the task gives it (PRIV-20).
+    Attributes:
+        k: The number of this update among the trainer's updates from the same base, from 0.
+        num_examples: The number of examples that the trainer claims. No node can check it.
+        norm: The norm of the decoded update in units of 2^-24 (AGG-8).
+        payload_root: The Merkle root over the chunks.
+        size_bytes: The total size of the chunks.
+        updates: How many updates the trainer has published on this chain, including this one (PRIV-16).
+        masking: None unless the chain has secure aggregation. Then ``norm`` is 0.
+        loss: The mean training loss in 1e-6, if the chain publishes it and the task gives it (PRIV-20).
     """
 
     SENDER = "trainer"
@@ -248,12 +250,15 @@ class Timeout(Signed):
 class Measurement:
     """What one validator measured on its shard in one pass of joint scoring (JOINT-3).
 
-    - ``parent``, ``model``: the loss of the newest certified model, and of the model that the block would get. Each is
-      given as the bits of a finite IEEE 754 binary32.
-    - ``scores``: for each scored update, its cosine with the validator's reference, in 1e-6.
-    - ``novelties``: the part of each score that the chain's last step does not explain. No decision depends on it.
-    - ``constant``: the loss of a constant answer, like ``parent``. Progress is measured from it (JOINT-7).
-    - ``metric``: the chain's metric of ``model``, in 1e-6, or ``NO_METRIC``. No decision depends on it (ROUND-18).
+    Each loss is given as the bits of a finite IEEE 754 binary32.
+
+    Attributes:
+        parent: The loss of the newest certified model.
+        model: The loss of the model that the block would get.
+        scores: For each scored update, its cosine with the validator's reference, in 1e-6.
+        novelties: The part of each score that the chain's last step does not explain. No decision depends on it.
+        constant: The loss of a constant answer. Progress is measured from it (JOINT-7).
+        metric: The chain's metric of ``model``, in 1e-6, or ``NO_METRIC``. No decision depends on it (ROUND-18).
     """
 
     parent: U32
@@ -630,7 +635,8 @@ def encode_record(message: Record) -> bytes:
 def decode_record(data: bytes) -> Record:
     """Decode a topic's record.
 
-    **Raises** RemoteProtocolError if the type is unknown or the encoding is not canonical.
+    Raises:
+        RemoteProtocolError: The type is unknown, or the encoding is not canonical.
     """
     cls = _TYPES.get(data[0]) if data else None
     if cls is None:

@@ -11,7 +11,6 @@ name without one is in the genesis, or is signed by a quorum of validators or by
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Collection, Iterable, Mapping
 
@@ -62,7 +61,10 @@ def validate_member_names(names: Mapping[bytes, str], roles: Iterable[Collection
     unknown = dict(names)
     for keys in roles:
         seen = set()
-        for name in (unknown.pop(key) for key in keys if key in unknown):
+        for key in keys:
+            name = unknown.pop(key, None)
+            if name is None:
+                continue
             validate_name(name)
             if name in seen:
                 raise UsageError(f"The {where} gives the name {name} to two nodes; give each node its own name.")
@@ -85,8 +87,9 @@ def choose_name(asked: str, taken: Iterable[str], *, is_vouched: bool) -> str:
     if is_vouched and shape not in shapes:
         return asked
 
-    numbers = itertools.count(2 if shape in shapes else 1)
-    number = next(number for number in numbers if f"{shape}{NUMBER_MARK}{number}" not in shapes)
+    number = 2 if shape in shapes else 1
+    while f"{shape}{NUMBER_MARK}{number}" in shapes:
+        number += 1
     return f"{asked}{NUMBER_MARK}{number}"
 
 

@@ -37,7 +37,7 @@ def when(parameter: str, *values: str) -> Condition:
 
 def unless(parameter: str, *values: str, otherwise: Condition | None = None, failure: str = "") -> Condition:
     """Return the condition that ``parameter`` has none of ``values``."""
-    return Condition(parameter, values, True, otherwise, failure)
+    return Condition(parameter, values, is_negated=True, otherwise=otherwise, failure=failure)
 
 
 WITH_NOISE = unless("dp_noise_multiplier", "0", failure="without differential privacy; add --dp-epsilon")
@@ -48,26 +48,29 @@ WITHOUT_NOISE = Condition("dp_noise_multiplier", ("0",), failure="with different
 class Declaration:
     """The meaning and the range of one parameter. The default value is the default of the dataclass field.
 
-    - ``description``: a short explanation, shown to users.
-    - ``name``: the name shown to users. If it is empty, they see the field's name without the unit. The name
-      ``aggregator.share`` makes it an argument of a rule, as in ``--aggregator trimmed_mean:share=0.2``.
-    - ``minimum``, ``maximum``: the smallest and the largest allowed value. If ``above`` is set, ``minimum`` itself is
-      not allowed.
-    - ``unit``: how the stored value relates to what users write. The protocol stores whole numbers, because it has no
-      floats. Leave it empty for fields that end in ``_ppm`` or ``_ms``.
+    Attributes:
+        description: A short explanation, shown to users.
+        name: The name shown to users. If it is empty, they see the field's name without the unit. The name
+            ``aggregator.share`` makes it an argument of a rule, as in ``--aggregator trimmed_mean:share=0.2``.
+        minimum: The smallest allowed value.
+        maximum: The largest allowed value of an integer.
+        above: Whether ``minimum`` itself is not allowed.
+        choices: The allowed values, if the parameter is one of some words.
+        unit: How the stored value relates to what users write. The protocol stores whole numbers, because it has no
+            floats. Leave it empty for fields that end in ``_ppm`` or ``_ms``.
 
-      - ``share``: a percentage, stored in 1e-6 of a whole.
-      - ``heights``: a number of blocks, or ``unbounded``.
-      - ``micro``, ``pico``, ``norm``: a decimal number, stored in units of 1e-6, 1e-12 or 2^-24.
-      - ``halvings``: a factor 2^-n, stored as n.
-      - ``switch``: true or false, stored as the first or the second of ``choices``.
+            - ``share``: a percentage, stored in 1e-6 of a whole.
+            - ``heights``: a number of blocks, or ``unbounded``.
+            - ``micro``, ``pico``, ``norm``: a decimal number, stored in units of 1e-6, 1e-12 or 2^-24.
+            - ``halvings``: a factor 2^-n, stored as n.
+            - ``switch``: true or false, stored as the first or the second of ``choices``.
 
-    - ``is_option``: whether users can set the parameter.
-    - ``takes_plugin``: whether the pinned name of a user's rule is allowed besides the ``choices`` (CHAIN-32).
-    - ``is_rare``: whether ``flobc run`` has no option for it. Files, Python and the commands for systems still set it.
-    - ``read_if``: the conditions that must all hold for the value to have an effect. Otherwise it is refused. The first
-      condition of an argument names the rules that take it.
-    - ``refused``: the purposes (``run``, ``simulation``, ``system``) that do not read it, each with the reason.
+        is_option: Whether users can set the parameter.
+        takes_plugin: Whether the pinned name of a user's rule is allowed besides the ``choices`` (CHAIN-32).
+        is_rare: Whether ``flobc run`` has no option for it. Files, Python and the commands for systems still set it.
+        read_if: The conditions that must all hold for the value to have an effect. Otherwise it is refused. The first
+            condition of an argument names the rules that take it.
+        refused: The purposes (``run``, ``simulation``, ``system``) that do not read it, each with the reason.
     """
 
     description: str
@@ -89,30 +92,42 @@ class Declaration:
             return f"one of {', '.join(self.choices)}"
         if of is bool:
             return "true or false"
+        if of is int:
+            return f"a whole number from {self.minimum} to {show_bound(int(self.maximum))}"
         if of is float:
             return f"a number {'above' if self.above else 'of at least'} {self.minimum:g}"
         if of is tuple:
             return "a list of texts"
-        return f"a whole number from {self.minimum} to {show_bound(int(self.maximum))}" if of is int else "a text"
+        return "a text"
 
     def allows(self, value: object, of: type) -> bool:
         """Return whether a value has the type ``of`` and is within the range."""
         if self.choices:
             return value in self.choices or (self.takes_plugin and parse_pinned(value) is not None)
+
         # Compare types exactly: isinstance() accepts a bool as an int, but the two have different encodings.
-        if of is not object and type(value) not in ((int, float) if of is float else (of,)):
+        allowed_types = (int, float) if of is float else (of,)
+        if of is not object and type(value) not in allowed_types:
             return False
+        if not isinstance(value, int | float):
+            return True
+
         maximum = sys.float_info.max if of is float else self.maximum  # the default of ``maximum`` is for integers only
-        return not isinstance(value, (int, float)) or (
-            self.minimum <= value <= maximum and not (self.above and value == self.minimum)
-        )
+        reaches_minimum = value > self.minimum if self.above else value >= self.minimum
+        return reaches_minimum and value <= maximum
 
 
 def declare(default: Any, description: str, *, notes: Mapping[str, Any] | None = None, **declared: Any) -> Any:
     """Return a dataclass field that declares a parameter.
 
     Everything else is derived from this declaration: command-line options, keys of scenarios, range checks and
-    docs/reference/parameters.md (see flobc/config/parameters.py). ``notes`` is added to the field's metadata.
+    docs/reference/parameters.md (see flobc/config/parameters.py).
+
+    Args:
+        default: The field's default value. Its type is the parameter's type.
+        description: A short explanation, shown to users.
+        notes: Further items for the field's metadata.
+        **declared: The other attributes of ``Declaration``.
     """
     return field(default=default, metadata={"declared": Declaration(description, **declared), **(notes or {})})
 
@@ -138,19 +153,25 @@ def convert_parameters(holder: Any) -> None:
 
 
 def validate_parameters(holder: Any, path: str = "") -> None:
-    """Check that all declared fields have allowed values, also in nested dataclasses.
+    """Check the values of all declared fields, also in nested dataclasses (CHAIN-4, SYNC-1, TRUST-1, AGG-W1).
 
-    **Raises** UsageError naming the field, its range and its value. **Source**: CHAIN-4, SYNC-1, TRUST-1, AGG-W1.
+    Raises:
+        UsageError: A value is not allowed. The message names the field after ``path``, its range and its value.
     """
     for item in fields(holder):
         value = getattr(holder, item.name)
-        declared = item.metadata.get("declared")
         if is_dataclass(value):
             validate_parameters(value, f"{path}{item.name}.")
-        elif declared is not None and not (value is None and "None" in str(item.type)):
-            of = get_type(item)
-            if not declared.allows(value, of):
-                raise UsageError(f"{path}{item.name} must be {declared.describe(of)}, not {value!r}.")
+            continue
+
+        declared = item.metadata.get("declared")
+        is_unset = value is None and "None" in str(item.type)
+        if declared is None or is_unset:
+            continue
+
+        of = get_type(item)
+        if not declared.allows(value, of):
+            raise UsageError(f"{path}{item.name} must be {declared.describe(of)}, not {value!r}.")
 
 
 def show_bound(number: int) -> str:
@@ -162,11 +183,14 @@ def show_bound(number: int) -> str:
 def compute_lower_median(values: Sequence[int]) -> int:
     """Return the median of ``values``, which must not be empty.
 
-    If there are two middle values, the lower one is the median.
-
-    **Source**: ROUND-10, TRUST-14.
+    If there are two middle values, the lower one is the median (ROUND-10, TRUST-14).
     """
     return sorted(values)[(len(values) - 1) // 2]
+
+
+def divide_up(numerator: int, denominator: int) -> int:
+    """Return the quotient, rounded up. Unlike ``math.ceil`` of a division, this uses no float."""
+    return -(-numerator // denominator)
 
 
 def count_keys_bytes(validators: int) -> int:

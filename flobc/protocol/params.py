@@ -265,7 +265,7 @@ class OptimizerParams:
 
 @dataclass(frozen=True)
 class AdmissionParams:
-    """Who may train (CHAIN-9).
+    """Which trainers the chain admits (CHAIN-9).
 
     - ``allowlist``: only the genesis members, and trainers that a plan adds.
     - ``invite``: also trainers with an invitation from the operator.
@@ -378,7 +378,7 @@ def list_plugin_rules(params: ChainParams) -> list[PinnedRule]:
     """Return those of a chain's rules that are not shipped."""
     sync = params.sync
     names = (sync.selection, sync.scheme, params.scoring.mode, params.aggregation.rule, params.trust.policy)
-    return [rule for name in names if (rule := parse_pinned(name)) is not None]
+    return [rule for rule in map(parse_pinned, names) if rule is not None]
 
 
 def set_sizes(params: ChainParams, sizes: Mapping[bytes, int]) -> ChainParams:

@@ -35,7 +35,8 @@ class PinnedRule(NamedTuple):
     digest: str
 
     def __str__(self) -> str:
-        return f"{self.source}{':' if self.arguments else ''}{self.arguments}#{self.digest}"
+        arguments = f":{self.arguments}" if self.arguments else ""
+        return f"{self.source}{arguments}#{self.digest}"
 
 
 def parse_pinned(name: object) -> PinnedRule | None:
@@ -43,8 +44,11 @@ def parse_pinned(name: object) -> PinnedRule | None:
     # Messages show the name, and control characters could forge them. What is printable in ASCII never changes.
     if not (isinstance(name, str) and name.isascii() and name.isprintable() and len(name) <= MAX_NAME_BYTES):
         return None
+
     match = _PINNED.fullmatch(name)
-    return None if match is None else PinnedRule(match["source"], match["arguments"] or "", match["digest"])
+    if match is None:
+        return None
+    return PinnedRule(match["source"], match["arguments"] or "", match["digest"])
 
 
 Plugin = Callable[[Any, bytes, str], tuple[Any, bytes]]
@@ -72,23 +76,32 @@ def _strip_folder(source: str) -> str:
 
 
 def get_function(name: str) -> Plugin:
-    """Return the function of a pinned name. **Raises** UsageError if its code is not allowed, or differs."""
-    if name not in _functions:
-        rule = parse_pinned(name)
-        if rule is None:
-            raise LocalProtocolError("CHAIN-32", "a shipped rule or a pinned name", name)
-        source = _strip_folder(rule.source)
-        if source.startswith(f"{PROGRAM}:"):
-            raise UsageError(
-                f"This needs the chain's rule {source.partition(':')[2]} (digest {rule.digest[:12]}), which a Python "
-                "program gave as a function; give it unchanged to flobc.run, or to flobc.verify as allow_rules."
-            )
-        if source not in _loaders:
-            raise UsageError(
-                f"This needs the chain's rule {source} (digest {rule.digest[:12]}), which is not part of FLoBC; get "
-                f"its code, and if you trust it, allow it with --allow-rule {source} or FLOBC_ALLOW_RULES={source}."
-            )
-        _functions[name] = _loaders[source](rule)
+    """Return the function of a pinned name. It is loaded at the first call.
+
+    Raises:
+        UsageError: The user has not allowed the rule's code, or the code has another digest.
+        LocalProtocolError: The name is not a pinned one.
+    """
+    if name in _functions:
+        return _functions[name]
+
+    rule = parse_pinned(name)
+    if rule is None:
+        raise LocalProtocolError("CHAIN-32", "a shipped rule or a pinned name", name)
+
+    source = _strip_folder(rule.source)
+    if source.startswith(f"{PROGRAM}:"):
+        raise UsageError(
+            f"This needs the chain's rule {source.partition(':')[2]} (digest {rule.digest[:12]}), which a Python "
+            "program gave as a function; give it unchanged to flobc.run, or to flobc.verify as allow_rules."
+        )
+    if source not in _loaders:
+        raise UsageError(
+            f"This needs the chain's rule {source} (digest {rule.digest[:12]}), which is not part of FLoBC; get "
+            f"its code, and if you trust it, allow it with --allow-rule {source} or FLOBC_ALLOW_RULES={source}."
+        )
+
+    _functions[name] = _loaders[source](rule)
     return _functions[name]
 
 
@@ -97,9 +110,15 @@ def call_rule(
 ) -> tuple[Any, bytes]:
     """Return the result of the function with a pinned name, and its new state (CHAIN-49).
 
-    With an ``owner``, the state is that rule's, and must not change.
+    Args:
+        name: The rule's pinned name.
+        context: The rule's one argument.
+        state: The encoded state that the chain keeps for the rule.
+        max_bytes: The limit for the size of the new state.
+        owner: The name of another rule, if ``state`` is that rule's. It must then not change.
 
-    **Raises** UsageError if the function is missing or raises, or if its state cannot be kept.
+    Raises:
+        UsageError: The function is not allowed or raises an error, or its state cannot be kept.
     """
     function = get_function(name)
     try:
@@ -108,6 +127,7 @@ def call_rule(
         if isinstance(error, FlobcError) and not isinstance(error, UsageError):
             raise  # the node's own trouble, such as a worker that died during ``context.evaluate``
         raise build_rule_error(name, f"failed with {describe_origin(error)}") from error
+
     if owner is not None and not state.startswith(changed):
         raise build_rule_error(name, "changed the state, which a score can only read, because validators differ")
     if owner is None and len(changed) > max_bytes:

@@ -44,17 +44,16 @@ def compute_tolerance(genesis: Genesis, params: ScoringParams, header: UpdateHea
     noise = genesis.params.privacy.noise
     if not noise:
         return params.accept_tolerance
-    scored = header.norm >> find_probe_shift(genesis, header.norm)
-    length = isqrt(scored**2 * PPM**2 // (_SCORED_SQUARE * genesis.model.count("train")))
-    noisy = _NOISY_TOLERANCE - _TOLERANCE_PER_EXAMPLE * header.num_examples * PPM // noise
-    return max(_MIN_TOLERANCE, noisy) * length // PPM
+
+    # The tolerance is for an update of the largest scored size, and shrinks with the update's length.
+    scored_norm = header.norm >> find_probe_shift(genesis, header.norm)
+    length_ppm = isqrt(scored_norm**2 * PPM**2 // (_SCORED_SQUARE * genesis.model.count("train")))
+    tolerance = _NOISY_TOLERANCE - _TOLERANCE_PER_EXAMPLE * header.num_examples * PPM // noise
+    return max(_MIN_TOLERANCE, tolerance) * length_ppm // PPM
 
 
 def compute_score(params: ScoringParams, unit_loss: int, base: tuple[int, int], candidate: tuple[int, int]) -> int:
     """Return a validator's score of an update in 1e-6 units. It is positive if the update improves the model.
-
-    ``base`` and ``candidate`` are (loss, accuracy) of the model without and with the update. Both are in 1e-6 units and
-    measured on the validator's own shard. ``unit_loss`` is the loss of the untrained model.
 
     - Metric ``accuracy``: the score is the difference of the accuracies.
     - Metric ``loss``: the score is the decrease of the loss, divided by the largest of ``loss_floor`` and the absolute
@@ -65,13 +64,23 @@ def compute_score(params: ScoringParams, unit_loss: int, base: tuple[int, int], 
 
     The divisor is never below ``unit_loss``, because the base's own loss becomes tiny as the model improves. If scores
     were divided by such a small loss, every honest update that overfits slightly would look like an attack.
+
+    Args:
+        params: The chain's params for scoring.
+        unit_loss: The loss of the untrained model, in 1e-6 units.
+        base: The loss and the accuracy of the model without the update, on the validator's shard, in 1e-6 units.
+        candidate: The same for the model with the update.
     """
+    base_loss, base_accuracy = base
+    candidate_loss, candidate_accuracy = candidate
+
     if params.metric == "accuracy":
-        raw = candidate[1] - base[1]
+        raw = candidate_accuracy - base_accuracy
     else:
-        loss = _limit(base[0])
-        unit = max(abs(loss), abs(_limit(unit_loss)), params.loss_floor)
-        raw = _round_ratio(SCORE_ONE * (loss - _limit(candidate[0])), unit)
+        decrease = _limit(base_loss) - _limit(candidate_loss)
+        unit = max(abs(_limit(base_loss)), abs(_limit(unit_loss)), params.loss_floor)
+        raw = _round_ratio(SCORE_ONE * decrease, unit)
+
     step = params.score_step
     limit = SCORE_ONE // step * step
     return max(-limit, min(limit, _round_ratio(raw, step) * step))

@@ -3,7 +3,7 @@
 Secrets and shares are *scalars*: numbers modulo the prime order of Ed25519's group, in 32 little-endian bytes. All
 arithmetic on them is libsodium's, whose time does not depend on the values.
 
-**Source**: Shamir, "How to share a secret", Communications of the ACM 22 (1979).
+The scheme is Shamir's ("How to share a secret", Communications of the ACM 22, 1979).
 """
 
 from __future__ import annotations
@@ -40,7 +40,11 @@ def split_secret(secret: bytes, coefficients: Sequence[bytes], holders: int) -> 
     """
 
     def evaluate(point: bytes) -> bytes:
-        return functools.reduce(lambda value, term: add(multiply(value, point), term), [*coefficients, secret])
+        # Horner's rule. The secret is the constant term, and so the polynomial's value at 0.
+        value, *terms = [*coefficients, secret]
+        for term in terms:
+            value = add(multiply(value, point), term)
+        return value
 
     return [evaluate(_to_scalar(holder)) for holder in range(1, holders + 1)]
 
@@ -57,14 +61,15 @@ def combine_shares(shares: Mapping[int, bytes]) -> bytes:
 def _compute_factors(holders: tuple[int, ...]) -> tuple[bytes, ...]:
     """Return the value at 0 of each holder's Lagrange polynomial."""
     points = [_to_scalar(holder) for holder in holders]
-    return tuple(
-        functools.reduce(
-            multiply,
-            (multiply(other, invert(subtract(other, own))) for other in points if other != own),
-            _to_scalar(1),
-        )
-        for own in points
-    )
+
+    factors = []
+    for own in points:
+        factor = _to_scalar(1)
+        for other in points:
+            if other != own:
+                factor = multiply(factor, multiply(other, invert(subtract(other, own))))
+        factors.append(factor)
+    return tuple(factors)
 
 
 def _to_scalar(number: int) -> bytes:

@@ -17,7 +17,7 @@ trainer then contributes an update in each round. A slower one needs r rounds, a
 The worth of a round is what all trainers contribute to it on average. The best k has the greatest worth per unit of
 time.
 
-**Source**: spec/SYNC.md; ADR 14 for adaptive rounds; the other schemes are the FLoBC paper's (arXiv
+spec/SYNC.md has the rules, and ADR 14 explains adaptive rounds. The other schemes are those of the FLoBC paper (arXiv
 2112.11873).
 """
 
@@ -28,7 +28,7 @@ from dataclasses import dataclass, field, replace
 from numbers import Integral
 
 from flobc.protocol.context import Context
-from flobc.protocol.parameter_fields import PPM, WITHOUT_NOISE, declare, unless, when
+from flobc.protocol.parameter_fields import PPM, WITHOUT_NOISE, declare, divide_up, unless, when
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
@@ -116,6 +116,7 @@ def choose_target(arrivals_ms: Sequence[int], minimum: int, active: int, max_sta
     if not arrivals_ms:
         return active
     times_ms = sorted(max(1, time_ms) for time_ms in arrivals_ms)
+
     best = minimum
     best_worth = 0
     best_ms = 1
@@ -138,7 +139,7 @@ def compute_worth(times_ms: Sequence[int], round_ms: int, max_staleness: int) ->
     """
     worth = 0
     for time_ms in times_ms:
-        rounds = -(-time_ms // round_ms)
+        rounds = divide_up(time_ms, round_ms)
         if rounds <= max_staleness + 1:
             worth += _ONE // (rounds * rounds)
     return worth
@@ -178,12 +179,13 @@ class RoundView:
 class SyncScheme:
     """What a scheme decides. Steps, timers and discounts are the same for all schemes.
 
-    - ``get_target``: returns for how many finished trainers the round waits, or None to wait for the deadline. The
-      context has at least one active trainer. A plug-in is such a function, which the params name.
-    - ``closing``: the reason that a block states if the target closed its round.
-    - ``is_lockstep``: whether a trainer has only one update per base, which must not be late.
-    - ``extends``: whether step 1 is an extension for the trainers that have not finished.
-    - ``reads_arrivals``: whether ``get_target`` needs ``arrivals_ms``, which takes time to compute.
+    Attributes:
+        get_target: Returns for how many finished trainers the round waits, or None to wait for the deadline. The
+            context has at least one active trainer. A plug-in has None here, because the params name its function.
+        closing: The reason that a block states if the target closed its round.
+        is_lockstep: Whether a trainer has only one update per base, which must not be late.
+        extends: Whether step 1 is an extension for the trainers that have not finished.
+        reads_arrivals: Whether ``get_target`` needs ``arrivals_ms``, which takes time to compute.
     """
 
     get_target: Callable[[Context], int | None] | None
@@ -198,7 +200,7 @@ def _wait_for_all(context: Context) -> int | None:
 
 
 def _wait_for_majority(context: Context) -> int:
-    return -(-len(context.active) * int(context.params.majority_ratio_ppm) // PPM)
+    return divide_up(len(context.active) * context.params.majority_ratio_ppm, PPM)
 
 
 def _wait_for_fastest(context: Context) -> int:
@@ -225,11 +227,14 @@ def decide(params: SyncParams, view: RoundView) -> str | None:
 
     Return None if it stays open.
     """
-    if _has_enough(params, view.decided_updates):
-        if _is_count_reached(params, view):
-            return get_scheme(params).closing
-        if view.step > 0 and not _is_extended(params, view) and _has_enough(params, view.decided_at_step):
-            return "deadline"
+    if not _has_enough(params, view.decided_updates):
+        return None
+    if _is_count_reached(params, view):
+        return get_scheme(params).closing
+
+    is_past_deadline = view.step > 0 and not _is_extended(params, view)
+    if is_past_deadline and _has_enough(params, view.decided_at_step):
+        return "deadline"
     return None
 
 
@@ -240,7 +245,9 @@ def get_timer_ms(params: SyncParams, view: RoundView) -> int | None:
     """
     if _is_extended(params, view):
         return max(1, params.round_timeout_ms * _count_unfinished_at_step(view) // len(view.active))
-    return params.round_timeout_ms if view.step == 0 or _has_enough(params, view.decided_updates) else None
+    if view.step == 0 or _has_enough(params, view.decided_updates):
+        return params.round_timeout_ms
+    return None
 
 
 def advance_step(view: RoundView) -> RoundView:
@@ -273,7 +280,8 @@ def is_base_allowed(params: SyncParams, base_height: int, head_height: int) -> b
 
 def is_k_allowed(params: SyncParams, k: int) -> bool:
     """Return whether a trainer may publish update number ``k`` (counted from 0) from one base."""
-    return 0 <= k < (1 if get_scheme(params).is_lockstep else params.max_updates_per_round)
+    updates_per_base = 1 if get_scheme(params).is_lockstep else params.max_updates_per_round
+    return 0 <= k < updates_per_base
 
 
 def compute_discount(params: SyncParams, staleness: int) -> int:
@@ -281,7 +289,7 @@ def compute_discount(params: SyncParams, staleness: int) -> int:
 
     It is 1/(1 + staleness), or 1 if the params do not discount late updates.
     """
-    return 65536 if params.late_at_full_weight else 65536 // (1 + staleness)
+    return _ONE if params.late_at_full_weight else _ONE // (1 + staleness)
 
 
 def _has_enough(params: SyncParams, decided_updates: int) -> bool:
@@ -290,21 +298,31 @@ def _has_enough(params: SyncParams, decided_updates: int) -> bool:
 
 def get_target(params: SyncParams, view: RoundView) -> int | None:
     """Return for how many finished trainers the round waits, or None if it closes only at a deadline."""
-    return ask_scheme(params, view)[0]
+    target, _ = ask_scheme(params, view)
+    return target
 
 
 def ask_scheme(params: SyncParams, view: RoundView) -> tuple[int | None, bytes]:
-    """Return the result of ``get_target``, and the state that a plug-in keeps if the round closes now (SYNC-20)."""
+    """Return the result of ``get_target``, and the state that a plug-in keeps if the round closes now (SYNC-20).
+
+    Raises:
+        UsageError: The plug-in is not allowed, fails, or returns no valid number.
+    """
     if not view.active:
         return None, view.rule_state
+
     context = Context(params=params, active=view.active, arrivals_ms=view.arrivals_ms, **view.known)
-    if (shipped := get_scheme(params).get_target) is not None:
+    shipped = get_scheme(params).get_target
+    if shipped is not None:
         return shipped(context), b""
+
     target, state = call_rule(params.scheme, context, view.rule_state)
-    if target is not None and not (isinstance(target, Integral) and 1 <= int(target) <= len(view.active)):
+    if target is None:
+        return None, state
+    if not (isinstance(target, Integral) and 1 <= int(target) <= len(view.active)):
         problem = f"returned {target!r}, not None or a whole number from 1 to {len(view.active)}"
         raise build_rule_error(params.scheme, problem)
-    return None if target is None else int(target), state
+    return int(target), state
 
 
 def _is_count_reached(params: SyncParams, view: RoundView) -> bool:

@@ -7,7 +7,7 @@ the trust for the next round. All values are integers, so all nodes compute the 
 Under the policies ``none`` and ``flobc``, trust is stored as shares that always sum to exactly ``TRUST_ONE``. Shares
 are rounded down, and the missing units go to the shares with the largest remainders, one unit each.
 
-**Source**: spec/TRUST.md, TRUST-4 to TRUST-9; spec/WEIGHTS.md, AGG-W1 to AGG-W11.
+The rules are TRUST-4 to TRUST-9 in spec/TRUST.md, and AGG-W1 to AGG-W11 in spec/WEIGHTS.md.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _OWN_TRUST = (unless("trust", "none", "flobc"),)
 class TrustParams:
     """How trust changes; spec/TRUST.md explains the defaults.
 
-    **Units**: trust in 1e-6 of the initial trust, scores in 1e-6, ``_ppm`` in 1e-6 of a whole.
+    Trust is in 1e-6 of the initial trust, scores are in 1e-6, and fields that end in ``_ppm`` are in 1e-6 of a whole.
     """
 
     policy: str = declare(
@@ -122,11 +122,11 @@ class TrustParams:
 class TrustEntry:
     """One trainer's trust.
 
-    ``probation`` is the number of used updates that the trainer still needs to end its probation. 0 means that it is
-    not on probation.
-
-    **Units**: under ``flobc_plus`` and ``penalty``, ``trust`` is in 1e-6 of the initial trust. Under ``none``
-    and ``flobc``, it is a share in 1e-9 of the sum of all trust.
+    Attributes:
+        trust: Under ``flobc_plus`` and ``penalty``, in 1e-6 of the initial trust. Under ``none`` and ``flobc``, a share
+            in 1e-9 of the sum of all trust.
+        probation: How many used updates the trainer still needs to end its probation; 0 if it is not on probation.
+        admitted_height: The height at which the trainer was admitted.
     """
 
     trust: int
@@ -166,8 +166,12 @@ def build_shares(parts: Mapping[bytes, int], admitted: Mapping[bytes, int]) -> T
 
     ``admitted`` contains the trainers' admission heights. A trainer that is missing there gets height 0.
     """
-    shares = compute_shares(parts if any(parts.values()) else dict.fromkeys(parts, 1), TRUST_ONE)
-    return TrustState({key: TrustEntry(shares[key], 0, admitted.get(key, 0)) for key in sorted(shares)})
+    if not any(parts.values()):
+        parts = dict.fromkeys(parts, 1)
+    shares = compute_shares(parts, TRUST_ONE)
+
+    entries = {key: TrustEntry(shares[key], probation=0, admitted_height=admitted.get(key, 0)) for key in shares}
+    return TrustState(build_entries(entries))
 
 
 def compute_shares(parts: Mapping[bytes, int], whole: int) -> dict[bytes, int]:
@@ -178,9 +182,13 @@ def compute_shares(parts: Mapping[bytes, int], whole: int) -> dict[bytes, int]:
     total = sum(parts.values())
     if total == 0:
         return dict.fromkeys(parts, 0)
+
     shares = {key: part * whole // total for key, part in parts.items()}
-    by_remainder = sorted(parts, key=lambda key: (-(parts[key] * whole % total), key))
-    for key in by_remainder[: whole - sum(shares.values())]:
+    remainders = {key: part * whole % total for key, part in parts.items()}
+
+    missing = whole - sum(shares.values())
+    by_remainder = sorted(parts, key=lambda key: (-remainders[key], key))
+    for key in by_remainder[:missing]:
         shares[key] += 1
     return shares
 
@@ -230,7 +238,9 @@ class WeightParams:
 
 def get_agreed_sizes(params: WeightParams) -> dict[bytes, int]:
     """Return the agreed sizes by trainer. There are none unless ``weight_by`` is ``examples``."""
-    return {item.trainer: item.examples for item in params.sizes if params.weight_by == "examples"}
+    if params.weight_by != "examples":
+        return {}
+    return {item.trainer: item.examples for item in params.sizes}
 
 
 class Standing(NamedTuple):
@@ -245,25 +255,40 @@ class Standing(NamedTuple):
 def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Sequence[Standing]) -> list[int]:
     """Return the size with which each of ``standings`` counts among the ``active`` trainers (AGG-W2).
 
-    More than half of the trainers reach the lower median, so a liar never counts for more than any of these.
+    More than half of the trainers reach the lower median, so a liar never counts for more than any of these. This is
+    the weight truncation of Portnoy, Tirosh and Hendler (arXiv 2004.04986).
 
     >>> trainers = [Standing(trust=1, num_examples=claim) for claim in (50, 100, 120, 10**9)]
     >>> count_sizes(WeightParams(), trainers, trainers)
     [50, 100, 100, 100]
-
-    **Source**: weight truncation; Portnoy, Tirosh and Hendler, arXiv 2004.04986.
     """
     if params.weight_by == "equal":
         return [1] * len(standings)
-    known = [standing for standing in active if standing.agreed or standing.num_examples]
-    # A crowd of newcomers could otherwise choose the median.
-    established = [standing for standing in known if not standing.is_on_probation] or known
-    median = compute_lower_median([standing.agreed or standing.num_examples for standing in established] or [1])
+
+    median = _find_median_size(active)
     if params.weight_by == "claims":
         return [standing.num_examples or median for standing in standings]
-    # Among three trainers, a huge claim makes the largest agreed size the median.
-    limit = min([median, *(standing.agreed for standing in active if standing.agreed)])
-    return [standing.agreed or min(standing.num_examples or limit, limit) for standing in standings]
+
+    # The median alone would not do: among three trainers, a huge claim makes the largest agreed size the median.
+    agreed = [standing.agreed for standing in active if standing.agreed]
+    limit = min([median, *agreed])
+
+    sizes = []
+    for standing in standings:
+        claim = standing.num_examples or limit
+        sizes.append(standing.agreed or min(claim, limit))
+    return sizes
+
+
+def _find_median_size(active: Sequence[Standing]) -> int:
+    """Return the lower median of the sizes that are agreed or claimed, or 1 if there are none."""
+    known = [standing for standing in active if standing.agreed or standing.num_examples]
+    if not known:
+        return 1
+
+    # Only established trainers count, if there are any. A crowd of newcomers could otherwise choose the median.
+    established = [standing for standing in known if not standing.is_on_probation]
+    return compute_lower_median([standing.agreed or standing.num_examples for standing in established or known])
 
 
 def compute_weights(
@@ -271,21 +296,27 @@ def compute_weights(
 ) -> tuple[int, ...]:
     """Return one integer weight per submitter, in the given order, in units of 2^-20 (AGG-W2 to AGG-W8).
 
-    ``submitters`` are the trainers of the accepted updates, and ``active`` are all active trainers. An active trainer
-    that submitted nothing counts with the number of examples that it claimed last. If it has claimed none (0), it
-    counts with the median size. If all trust is 0, all weights are 0.
+    A trainer's *mass* is its trust times its size. If all masses are 0, so are all weights.
 
-    The trainers in ``left_out`` count only for the limit on claims. Otherwise liars could become the majority that sets
-    it, by getting honest trainers left out.
+    Args:
+        params: The chain's params for weights.
+        submitters: The trainers of the accepted updates.
+        active: All active trainers. One that submitted nothing counts with the number of examples that it claimed last.
+            If it has claimed none (0), it counts with the median size.
+        left_out: Trainers that count only for the limit on claims. Otherwise liars could become the majority that sets
+            this limit, by getting honest trainers left out.
     """
     standings = [*submitters, *active]
     sizes = count_sizes(params, standings, [*active, *left_out])
     all_masses = [standing.trust * size for standing, size in zip(standings, sizes, strict=True)]
     masses = all_masses[: len(submitters)]
     active_mass = sum(all_masses[len(submitters) :])
+
+    # The lower limit of the denominator keeps a few submitters from taking a whole step.
     denominator = max(PPM * sum(masses), params.min_total_weight_ppm * active_mass)
     if denominator == 0:
         return (0,) * len(masses)
+
     limit = find_weight_limit(params, len(active))
     return tuple(min(WEIGHT_ONE * PPM * mass // denominator, limit) for mass in masses)
 
@@ -309,5 +340,8 @@ def compute_length_factors(params: WeightParams) -> dict[bytes, int]:
     with about the square root of their number, or less (ADR 43).
     """
     sizes = get_agreed_sizes(params)
-    median = compute_lower_median(list(sizes.values()) or [1])
+    if not sizes:
+        return {}
+
+    median = compute_lower_median(list(sizes.values()))
     return {key: isqrt(PPM**2 * max(size, median) // median) for key, size in sizes.items()}

@@ -7,7 +7,7 @@ and returns with evidence of use. How much a trainer brings is a separate questi
 trainer, because scores shrink as the model converges and differ from base to base. ``flobc`` adds up the scores as the
 paper does, and ``none`` keeps all trainers equal.
 
-**Source**: spec/TRUST.md, TRUST-10 to TRUST-23.
+The rules are TRUST-10 to TRUST-23 in spec/TRUST.md.
 """
 
 from __future__ import annotations
@@ -49,12 +49,13 @@ _NEWCOMER_TRUST = 500_000
 class TrustPolicy:
     """What a trust policy decides.
 
-    - ``credit``: returns the new trust of the trainers whose trust changes. A plug-in is such a function, which the
-      params name. A float holds each number of millionths closely enough to get it back.
-    - ``divides_whole``: whether all trust sums to ``TRUST_ONE``. If not, each trainer has a trust of its own, and
-      newcomers are on probation.
-    - ``newcomer_trust``: the trust of a newcomer on probation, if that is above the floor.
-    - ``limits_weight``: whether trust above the initial value gives no more weight, and trust at the floor none.
+    Attributes:
+        credit: Returns the new trust of the trainers whose trust changes. A float holds each number of millionths
+            closely enough to get it back. A plug-in has None here, because the params name its function.
+        divides_whole: Whether all trust sums to ``TRUST_ONE``. If not, each trainer has a trust of its own, and
+            newcomers are on probation.
+        newcomer_trust: The trust of a newcomer on probation, if that is above the floor.
+        limits_weight: Whether trust above the initial value gives no more weight, and trust at the floor none.
     """
 
     credit: Callable[[Context], Mapping[bytes, float]] | None
@@ -80,7 +81,7 @@ def apply_penalties(context: Context) -> dict[bytes, float]:
     Trust above the initial value gives no more weight. It is a reserve, because an honest score can change its sign
     from round to round.
 
-    **Source**: multiplicative weights with a fixed share; Herbster and Warmuth, Machine Learning 32, 1998.
+    These are multiplicative weights with a fixed share (Herbster and Warmuth, Machine Learning 32, 1998).
     """
     params = context.params
     changed = {}
@@ -89,12 +90,14 @@ def apply_penalties(context: Context) -> dict[bytes, float]:
         if result.fault:
             changed[trainer] = _penalise(params, entry)
             continue
+
         counted = min(entry.trust_ppm, INITIAL_TRUST)
         # Near convergence the updates cancel, so about half of the honest gains are slightly negative for many rounds.
         # Against this recovery, lasting evidence e < 0 settles at the trust floor / (floor - e), not at the floor.
         recovery = params.floor * (INITIAL_TRUST - counted)
         # A crowd on probation fills its share of the weight with any trust above the floor, so its harm counts in full.
         unit = INITIAL_TRUST if entry.probation and result.evidence_ppm < 0 else counted
+
         trust = entry.trust_ppm + (result.evidence_ppm * unit + recovery) * EVIDENCE_RATE_PPM // PPM**2
         changed[trainer] = trust / PPM
     return changed
@@ -110,7 +113,9 @@ def _count_down(params: TrustParams, entry: TrustEntry, result: Update | None) -
         return entry.probation
     if result.fault:
         return params.probation_rounds
-    return entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)
+    if not entry.probation:
+        return 0
+    return entry.probation - 1 if result.used else params.probation_rounds
 
 
 def credit_members(context: Context) -> dict[bytes, float]:
@@ -122,6 +127,7 @@ def credit_members(context: Context) -> dict[bytes, float]:
     references = [Reference(*numbers) for numbers in context.state.get("references", ())]
     counted = _select_counted(context.updates)
     cohorts = _compute_cohorts(counted)
+
     changed = {}
     for trainer, entry in context.trainers.items():
         result = counted.get(trainer)
@@ -131,7 +137,9 @@ def credit_members(context: Context) -> dict[bytes, float]:
             changed[trainer] = _penalise(params, entry)
         else:
             changed[trainer] = _move(params, entry, _compute_credit(params, references, cohorts, result))
-    context.state["references"] = list(map(astuple, _update_references(params, references, cohorts, context.round)))
+
+    updated = _update_references(params, references, cohorts, context.round)
+    context.state["references"] = [astuple(reference) for reference in updated]
     return changed
 
 
@@ -163,9 +171,11 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     """
     maximum = INITIAL_TRUST if get_policy(params).limits_weight else params.cap
     trust = {trainer: min(state.entries[trainer].trust, maximum) for trainer in sorted(trainers)}
+
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
     probation = sum(trust[trainer] for trainer in on_probation)
     established = sum(trust.values()) - probation
+
     # For probation P and established trust E, P <= share * (P + E) means P <= E * share / (1 - share).
     limit = established * params.probation_share_ppm // (PPM - params.probation_share_ppm)
     if established and probation > limit:
@@ -204,6 +214,7 @@ def _compute_cohorts(counted: Mapping[bytes, Update]) -> dict[int, Reference]:
 def _compute_credit(
     params: TrustParams, references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Update
 ) -> int:
+    """Return how far an update's score is above its reference, limited and discounted. An unused one gains nothing."""
     reference = _get_reference(references, cohorts, result)
     distance = max(-params.credit_cap, min(params.credit_cap, result.score_ppm - reference))
     if not result.used:
@@ -220,9 +231,11 @@ def _get_reference(references: Sequence[Reference], cohorts: Mapping[int, Refere
     cohort = cohorts[result.base_height]
     if cohort.size >= _COHORT:
         return cohort.median
+
     for reference in references:
         if reference.base_height == result.base_height and reference.size >= _COHORT:
             return reference.median
+
     # Without any median to compare with, the credit is 0.
     return _running_median(references) if references else result.score_ppm
 
@@ -245,16 +258,13 @@ def _update_references(
 
     On a tie, the earlier round's median is kept.
     """
-    kept = {
-        reference.base_height: reference
-        for reference in references
-        if reference.base_height > height - params.reference_window
-    }
+    by_base = {reference.base_height: reference for reference in references}
     for base_height, cohort in cohorts.items():
-        known = kept.get(base_height)
-        if base_height > height - params.reference_window and (known is None or known.size < cohort.size):
-            kept[base_height] = cohort
-    return tuple(kept[base_height] for base_height in sorted(kept))
+        if base_height not in by_base or by_base[base_height].size < cohort.size:
+            by_base[base_height] = cohort
+
+    expired = height - params.reference_window
+    return tuple(by_base[base_height] for base_height in sorted(by_base) if base_height > expired)
 
 
 def _penalise(params: TrustParams, entry: Trainer) -> float:
@@ -263,26 +273,35 @@ def _penalise(params: TrustParams, entry: Trainer) -> float:
 
 
 def _move(params: TrustParams, entry: Trainer, credit: int) -> float:
-    step = (INITIAL_TRUST - entry.trust_ppm) * params.decay_ppm // PPM + credit * params.rate_ppm // PPM
+    """Return a trainer's trust after its decay towards the initial value, and after its credit."""
+    decay = (INITIAL_TRUST - entry.trust_ppm) * params.decay_ppm // PPM
+    step = decay + credit * params.rate_ppm // PPM
+
     # On probation, trust can fall but not rise. So a trainer gains no trust by waiting or by a single good update.
-    return (entry.trust_ppm + (min(step, 0) if entry.probation else step)) / PPM
+    if entry.probation:
+        step = min(step, 0)
+    return (entry.trust_ppm + step) / PPM
 
 
 def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -> TrustState:
     """Return the state with one more trainer, admitted at ``height``.
 
-    **Raises** LocalProtocolError (TRUST-2) if the trainer is already admitted.
+    Raises:
+        LocalProtocolError: The trainer is already admitted (TRUST-2).
     """
     if trainer in state.entries:
         raise LocalProtocolError("TRUST-2", "a trainer that is not admitted yet", trainer.hex())
+
     policy = get_policy(params)
     if not policy.divides_whole:
         newcomer = TrustEntry(max(params.floor, policy.newcomer_trust), params.probation_rounds, height)
         return replace(state, entries=build_entries({**state.entries, trainer: newcomer}))
+
     trust, heights = _read_shares(state)
     heights[trainer] = height
     if policy.credit is _keep_equal:
         return build_shares(dict.fromkeys(heights, 1), heights)
+
     # The new trainer gets a share of 1/N. The shares of all other trainers are scaled down in proportion.
     share = TRUST_ONE // len(heights)
     return build_shares({**compute_shares(trust, TRUST_ONE - share), trainer: share}, heights)
@@ -290,9 +309,11 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
 
 def admit_genesis(params: TrustParams, trainers: Sequence[bytes]) -> TrustState:
     """Return the trust state of a new chain, in which all genesis members have equal trust."""
-    if not get_policy(params).divides_whole:
-        return TrustState(build_entries({trainer: TrustEntry(INITIAL_TRUST, 0, 0) for trainer in trainers}))
-    return build_shares(dict.fromkeys(trainers, 1), {})
+    if get_policy(params).divides_whole:
+        return build_shares(dict.fromkeys(trainers, 1), admitted={})
+
+    entry = TrustEntry(INITIAL_TRUST, probation=0, admitted_height=0)
+    return TrustState(build_entries(dict.fromkeys(trainers, entry)))
 
 
 def carry(
@@ -302,10 +323,18 @@ def carry(
 
     Trainers that stay keep their trust, within the new floor and cap. New trainers start as newcomers. If no trainer
     stays or the policy changes, all trainers start with equal trust, because each policy has its own units.
+
+    Args:
+        params: The new params.
+        old: The params under which ``state`` was computed.
+        state: The trust after the block's round.
+        trainers: All trainers of the new configuration.
+        height: The block's height, at which new trainers are admitted.
     """
     staying = {key: state.entries[key] for key in trainers if key in state.entries}
     if params.policy != old.policy or not staying:
         return admit_genesis(params, trainers)
+
     if not get_policy(params).divides_whole:
         limited = {
             key: _set_trust(params, entry, entry.trust, min(entry.probation, params.probation_rounds))
@@ -313,7 +342,9 @@ def carry(
         }
         state = replace(state, entries=build_entries(limited))
     elif len(staying) < len(state.entries):
-        state = build_shares(*_read_shares(TrustState(staying)))
+        trust, heights = _read_shares(TrustState(staying))
+        state = build_shares(trust, heights)
+
     for trainer in sorted(set(trainers).difference(staying)):
         state = admit(params, state, trainer, height)
     return state
@@ -322,49 +353,67 @@ def carry(
 def credit(
     params: TrustParams, state: TrustState, results: Sequence[Update], height: int, **known: object
 ) -> TrustState:
-    """Return the trust state after a round. The round closed at ``height`` and decided the updates in ``results``.
+    """Return the trust state after a round.
 
-    ``flobc`` credits every update in the given order. ``flobc_plus`` and ``penalty`` credit one update per trainer, and
-    the order does not matter. ``known`` has what else the chain knows for the policy's context.
+    Args:
+        params: The chain's params for trust.
+        state: The trust before the round.
+        results: The round's decided updates. ``flobc`` credits every update in this order. ``flobc_plus`` and
+            ``penalty`` credit one update per trainer, and the order does not matter.
+        height: The height of the round's block.
+        **known: What else the chain knows for the policy's context.
 
-    **Raises** LocalProtocolError (TRUST-3) if a result's trainer is not admitted.
+    Raises:
+        LocalProtocolError: The trainer of a result is not admitted (TRUST-3).
+        UsageError: A plug-in is not allowed, fails, or returns no valid trust.
     """
     _require_admitted(state, [result.trainer for result in results])
+
     trainers = Lazy(lambda: {key: Trainer(entry.trust, entry.probation) for key, entry in state.entries.items()})
-    context = Context(round=height, updates=results, params=params, **{"trainers": trainers, **known})
-    changed, state = _ask_policy(params, state, context)
+    known.setdefault("trainers", trainers)
+    changed, state = _ask_policy(params, state, round=height, updates=results, **known)
+
     trust, heights = _read_shares(state)
     trust |= {trainer: round(value * PPM) for trainer, value in changed.items()}
     if get_policy(params).divides_whole:
         return build_shares(trust, heights) if changed else state
+
     counted = _select_counted(results)
     entries = dict(state.entries)
     for key in changed.keys() | counted.keys():
-        entries[key] = _set_trust(params, entries[key], trust[key], _count_down(params, entries[key], counted.get(key)))
+        probation = _count_down(params, entries[key], counted.get(key))
+        entries[key] = _set_trust(params, entries[key], trust[key], probation)
     return replace(state, entries=entries)
 
 
-def _ask_policy(params: TrustParams, state: TrustState, context: Context) -> tuple[Mapping[bytes, float], TrustState]:
-    """Return a policy's result, and the state with what the policy keeps (TRUST-24). **Raises** UsageError."""
-    if (shipped := get_policy(params).credit) is not None:
-        context.state = {"references": list(map(astuple, state.references))}
-        changed = shipped(context)
-        return changed, replace(state, references=tuple(Reference(*each) for each in context.state["references"]))
-    result, rule_state = call_rule(params.policy, context, state.rule_state)
-    if not isinstance(result, Mapping) or not result.keys() <= state.entries.keys():
+def _ask_policy(params: TrustParams, trust: TrustState, **known: object) -> tuple[Mapping[bytes, float], TrustState]:
+    """Return a policy's result for a context of ``known``, and the state with what the policy keeps (TRUST-24)."""
+    shipped = get_policy(params).credit
+    if shipped is not None:
+        kept = {"references": [astuple(reference) for reference in trust.references]}
+        changed = shipped(Context(params=params, state=kept, **known))
+        return changed, replace(trust, references=tuple(Reference(*numbers) for numbers in kept["references"]))
+
+    result, rule_state = call_rule(params.policy, Context(params=params, **known), trust.rule_state)
+    if not isinstance(result, Mapping) or not result.keys() <= trust.entries.keys():
         raise build_rule_error(params.policy, "did not return a dictionary whose keys are trainers")
-    for trust in result.values():
-        if not (isinstance(trust, Real) and abs(float(trust)) < TRUST_ONE):
-            raise build_rule_error(params.policy, f"returned the trust {trust!r}, not a number such as 1 or 0.5")
-    return {key: float(trust) for key, trust in result.items()}, replace(state, rule_state=rule_state)
+    for value in result.values():
+        if not (isinstance(value, Real) and abs(float(value)) < TRUST_ONE):
+            raise build_rule_error(params.policy, f"returned the trust {value!r}, not a number such as 1 or 0.5")
+
+    return {key: float(value) for key, value in result.items()}, replace(trust, rule_state=rule_state)
 
 
 def effective_trust(params: TrustParams, state: TrustState, trainers: Sequence[bytes]) -> dict[bytes, int]:
     """Return the trust from which weights are computed, for each of ``trainers``.
 
-    ``trainers`` must contain all active trainers, and all trainers with an accepted update in this round.
+    Args:
+        params: The chain's params for trust.
+        state: The trust before the round.
+        trainers: All active trainers, and all trainers with an accepted update in this round.
 
-    **Raises** LocalProtocolError (TRUST-3) if one of them is not admitted.
+    Raises:
+        LocalProtocolError: One of them is not admitted (TRUST-3).
     """
     _require_admitted(state, trainers)
     if not get_policy(params).divides_whole:

@@ -12,6 +12,7 @@ Callers ask ``get_protection`` for the fact that they need. A masked chain also 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from flobc.errors import UsageError
@@ -62,7 +63,16 @@ def get_protection(params: ChainParams) -> UpdateProtection:
 
 
 def validate_protection_change(before: ChainParams, after: ChainParams, validators: int) -> None:
-    """Check that a plan's params and number of validators do not weaken the masks. **Raises** UsageError."""
+    """Check that a plan does not weaken the masks.
+
+    Args:
+        before: The params in force.
+        after: The plan's params.
+        validators: The plan's number of validators.
+
+    Raises:
+        UsageError: The plan lowers ``min_updates`` under secure aggregation, or fails ``validate_protection``.
+    """
     if after.secure_aggregation and after.sync.min_updates < before.sync.min_updates:
         raise UsageError("Trainers rely on the number of updates in each sum, so no plan can lower --min-updates.")
     validate_protection(after, validators)
@@ -71,47 +81,60 @@ def validate_protection_change(before: ChainParams, after: ChainParams, validato
 def validate_protection(params: ChainParams, validators: int | None = None) -> None:
     """Check that nothing weakens a chain's masks or noise, or needs the updates that they hide (MASK-1, PRIV-20).
 
-    ``validators`` is their number, if it is known. **Raises** UsageError.
+    Args:
+        params: The params of a genesis or a plan.
+        validators: The number of validators, if it is known.
+
+    Raises:
+        UsageError: A param does not work with secure aggregation, or losses are published without need or protection.
     """
     if params.publish_loss and params.privacy.noise:
         raise UsageError("No noise protects a training loss; leave out publish_loss, or differential privacy.")
     if params.publish_loss and not list_plugin_rules(params):
         raise UsageError("Only a plug-in rule reads the trainers' losses; leave out publish_loss.")
-    if not params.secure_aggregation:
-        return
+
+    if params.secure_aggregation:
+        for holds, needed, reason in _list_masking_requirements(params, validators):
+            if not holds:
+                raise UsageError(f"Secure aggregation needs {needed}, because {reason}.")
+
+
+def _list_masking_requirements(params: ChainParams, validators: int | None) -> Iterator[tuple[bool, str, str]]:
+    """Yield each requirement of secure aggregation: whether it holds, how a user meets it, and its reason."""
+    unread = "nobody can read a single update"
+    yield params.scoring.mode == "none", "--scoring none", unread
+    yield params.trust.policy == "none", "--trust none", unread
+    yield params.aggregation.rule == "weighted_mean", "--aggregator weighted_mean", unread
+    yield not params.aggregation.norm_factor_ppm, "--norm-factor 0%", unread
+
+    yield params.codec == "int16", "--codec int16", "masks need 16 bits for every weight"
+    yield params.payloads == "open", "--no-encryption", "auditors must add up the masked updates"
+    yield params.weights.max_weight_ppm == PPM, "--max-weight 100%", "trainers apply their weights themselves"
+
     sync = params.sync
-    unread = "because nobody can read a single update"
-    one_base = "because masks cancel only among all updates from one model"
-    requirements = (
-        (params.scoring.mode == "none", "--scoring none", unread),
-        (params.trust.policy == "none", "--trust none", unread),
-        (params.aggregation.rule == "weighted_mean", "--aggregator weighted_mean", unread),
-        (not params.aggregation.norm_factor_ppm, "--norm-factor 0%", unread),
-        (params.codec == "int16", "--codec int16", "because masks need 16 bits for every weight"),
-        (params.payloads == "open", "--no-encryption", "because auditors must add up the masked updates"),
-        (params.weights.max_weight_ppm == PPM, "--max-weight 100%", "because trainers apply their weights themselves"),
-        (sync.scheme == "bsp", "--sync bsp", one_base),
-        (not sync.late_at_full_weight, "--no-late-at-full-weight", one_base),
-        (sync.participation_ppm == PPM, "--participation 100%", "because sums of changing samples reveal updates"),
-        (sync.selection == "uniform", "--selection uniform", "because sums of changing samples reveal updates"),
-        (params.admission.mode != "open", "an --admission other than open", "because one party could fill a sum"),
-        (
-            sync.min_updates >= MIN_MASKED_UPDATES,
-            f"--min-updates of at least {MIN_MASKED_UPDATES}",
-            "because a sum of two shows each trainer the other's update",
-        ),
-        (
-            params.admission.max_trainers <= MAX_MASKING_TRAINERS,
-            f"at most {MAX_MASKING_TRAINERS} trainers (--trainers, --max-trainers)",
-            "because each has a mask with every other one",
-        ),
-        (validators is None or validators >= 2, "at least 2 validators", "because a single one could remove all masks"),
-        (
-            validators is None or validators <= MAX_MASKING_VALIDATORS,
-            f"at most {MAX_MASKING_VALIDATORS} validators",
-            "because each gets a share of every mask",
-        ),
+    one_base = "masks cancel only among all updates from one model"
+    changing_samples = "sums of changing samples reveal updates"
+    yield sync.scheme == "bsp", "--sync bsp", one_base
+    yield not sync.late_at_full_weight, "--no-late-at-full-weight", one_base
+    yield sync.participation_ppm == PPM, "--participation 100%", changing_samples
+    yield sync.selection == "uniform", "--selection uniform", changing_samples
+
+    yield params.admission.mode != "open", "an --admission other than open", "one party could fill a sum"
+    yield (
+        sync.min_updates >= MIN_MASKED_UPDATES,
+        f"--min-updates of at least {MIN_MASKED_UPDATES}",
+        "a sum of two shows each trainer the other's update",
     )
-    for holds, needed, reason in requirements:
-        if not holds:
-            raise UsageError(f"Secure aggregation needs {needed}, {reason}.")
+    yield (
+        params.admission.max_trainers <= MAX_MASKING_TRAINERS,
+        f"at most {MAX_MASKING_TRAINERS} trainers (--trainers, --max-trainers)",
+        "each has a mask with every other one",
+    )
+
+    if validators is not None:
+        yield validators >= 2, "at least 2 validators", "a single one could remove all masks"
+        yield (
+            validators <= MAX_MASKING_VALIDATORS,
+            f"at most {MAX_MASKING_VALIDATORS} validators",
+            "each gets a share of every mask",
+        )

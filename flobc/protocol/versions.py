@@ -61,7 +61,10 @@ def is_current_protocol(version: int) -> bool:
 
 def find_protocol_release(version: int) -> str | None:
     """Return the newest release with this protocol version, or None."""
-    return next((name for name, release in reversed(RELEASES.items()) if release.protocol == version), None)
+    for name, release in reversed(RELEASES.items()):
+        if release.protocol == version:
+            return name
+    return None
 
 
 def describe_software() -> str:
@@ -83,15 +86,24 @@ def describe_protocol(version: int, release: str | None = None) -> str:
     own = f"this is {describe_software()} with protocol version {PROTOCOL_VERSION}"
     if is_unknown(version):
         return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({own})"
-    if needed := find_protocol_release(version):
+
+    needed = find_protocol_release(version)
+    if needed is not None:
         return f"the old protocol version {version}, which needs FLoBC {needed} ({own})"
     return f"the old protocol version {version}, which no release has, so it needs the source that wrote it ({own})"
 
 
 def require_current(version: int, subject: str, release: str | None = None) -> None:
-    """Check that ``subject``, such as "The chain in run", has this release's protocol version.
+    """Check that some data has this release's protocol version.
 
-    **Raises** OldVersionError, UnknownVersionError.
+    Args:
+        version: The protocol version of the data.
+        subject: How the message begins, such as "The chain in run".
+        release: The release that the data names as its writer, if any.
+
+    Raises:
+        OldVersionError: The version is an earlier one.
+        UnknownVersionError: The version is a later one.
     """
     if not is_current_protocol(version):
         error = UnknownVersionError if is_unknown(version) else OldVersionError
@@ -104,14 +116,22 @@ def describe_format(name: str) -> dict[str, str | int]:
 
 
 def read_format(name: str, data: object, source: str) -> int:
-    """Return the version of a file's JSON data. It is 1 if the data states none. ``source`` names the file.
+    """Return the version of a file's JSON data. It is 1 if the data states none.
 
-    **Raises** UnknownVersionError for a later version, and DataError if the keys cannot be those of any release.
+    Args:
+        name: The expected format, a key of ``FORMATS``.
+        data: The parsed JSON.
+        source: The file's name, for messages.
+
+    Raises:
+        UnknownVersionError: A later release wrote the file in a later version of the format.
+        DataError: The file has another format, or a version that no release can have.
     """
     keys = data if isinstance(data, dict) else {}
     version = keys.get("version", 1)
     if keys.get("format", name) != name or type(version) is not int or not 0 < version < 2**16:
         raise DataError(f"{source} does not have the format {name}")
+
     if version > FORMATS[name]:
         raise UnknownVersionError(
             f"{source} has version {version} of the format {name}, which is unknown and needs "
@@ -134,4 +154,7 @@ def find_release(data: object) -> str | None:
 
 
 def _name_later(release: str | None) -> str:
-    return "a later release" if release is None or release in (*RELEASES, __version__) else f"FLoBC {release} or later"
+    """Name the release that unknown data needs. The data's own claim is of no use if it names a known release."""
+    if release is None or release in RELEASES or release == __version__:
+        return "a later release"
+    return f"FLoBC {release} or later"

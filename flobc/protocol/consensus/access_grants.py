@@ -18,25 +18,28 @@ from flobc.protocol.messages import Grant
 def apply_grant(state: ChainState, record: Grant) -> ChainState:
     """Replace a validator's newest approval (PRIV-11).
 
-    **Raises** RemoteProtocolError if updates are not encrypted, if the number is not the next one, if a block does not
-    exist, or if the auditor's key is not acceptable.
+    Raises:
+        RemoteProtocolError: Updates are not encrypted, the number is not the next one, a block does not exist, or the
+            auditor's key is not acceptable.
     """
     core = state.core
-    require_encryption(state, "PRIV-11")
     last = core.grants.get(record.validator)
     number = 1 if last is None else last.number + 1
+
+    require_encryption(state, "PRIV-11")
     if record.number != number:
         raise RemoteProtocolError("PRIV-11", f"approval {number} of this validator", f"number {record.number}")
     if not 1 <= record.first <= record.last <= core.height:
         actual = f"blocks {record.first} to {record.last}"
         raise RemoteProtocolError("PRIV-11", f"blocks from 1 to {core.height}", actual)
     validate_public_key(record.auditor)
+
     entry = GrantEntry(number, record.auditor, record.first, record.last)
     return replace(state, core=replace(core, grants={**core.grants, record.validator: entry}))
 
 
 def count_approvals(state: ChainState, auditor: bytes, first: int, last: int) -> int:
-    """Return how many validators approve that the ``auditor`` reads the updates of these blocks."""
+    """Return how many validators in force approve that the ``auditor`` reads the blocks ``first`` to ``last``."""
     approved = (auditor, first, last)
     entries = [entry for key, entry in state.core.grants.items() if key in state.validators]
     return sum((entry.auditor, entry.first, entry.last) == approved for entry in entries)

@@ -8,6 +8,7 @@ the list does not exist, the vote counts for nothing.
 from __future__ import annotations
 
 import hashlib
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from flobc.protocol.consensus.state import PendingUpdate
@@ -29,36 +30,52 @@ def compute_list_digest(headers: Sequence[UpdateHeader]) -> bytes:
 def pack_votes(
     pending: Mapping[bytes, PendingUpdate], headers: Sequence[UpdateHeader], votes: Iterable[Vote]
 ) -> tuple[Ballot, ...]:
-    """Return the ballots of a batch that lists ``headers``. Each vote is on one of these, or on a pending update."""
-    own = compute_list_digest(headers)
-    places = {header.update_id: place for place, header in enumerate(headers)}
-    by_list: dict[bytes, dict[int, Vote]] = {}
+    """Return the ballots of a batch, one for each list on which it votes.
+
+    Args:
+        pending: The updates that the log has listed, by id.
+        headers: The updates that the batch itself lists.
+        votes: The validator's votes. Each is on one of ``headers``, or on a pending update.
+    """
+    own_list = compute_list_digest(headers)
+    own_places = {header.update_id: place for place, header in enumerate(headers)}
+
+    by_list: dict[bytes, dict[int, Vote]] = defaultdict(dict)
     for vote in votes:
-        if vote.update in places:
-            by_list.setdefault(own, {})[places[vote.update]] = vote
+        if vote.update in own_places:
+            by_list[own_list][own_places[vote.update]] = vote
         else:
             listed = pending[vote.update]
-            by_list.setdefault(listed.update_list, {})[listed.place] = vote
+            by_list[listed.update_list][listed.place] = vote
+
     return tuple(_build_ballot(update_list, by_place) for update_list, by_place in by_list.items())
 
 
 def _build_ballot(update_list: bytes, votes: Mapping[int, Vote]) -> Ballot:
+    """Return the ballot for votes by place. Equal verdicts are stored once, and numbered from 1."""
     numbers: dict[Verdict, int] = {}
     choices = bytearray(max(votes) + 1)
     for place, vote in votes.items():
-        choices[place] = numbers.setdefault(Verdict(vote.score, vote.fault, vote.elapsed_ms), len(numbers) + 1)
-    return Ballot(update_list, tuple(numbers), bytes(choices))
+        verdict = Verdict(vote.score, vote.fault, vote.elapsed_ms)
+        choices[place] = numbers.setdefault(verdict, len(numbers) + 1)
+    return Ballot(update_list, verdicts=tuple(numbers), choices=bytes(choices))
 
 
 def unpack_votes(pending: Mapping[bytes, PendingUpdate], batch: VoteBatch) -> Iterator[tuple[bytes, Verdict]]:
     """Yield the id of each update that a batch votes on, with its verdict. The batch's own list comes first."""
     ballots = {ballot.update_list: ballot for ballot in reversed(batch.ballots)}  # the first one on a list counts
-    if (own := ballots.pop(compute_list_digest(batch.headers), None)) is not None:
+
+    own_ballot = ballots.pop(compute_list_digest(batch.headers), None)
+    if own_ballot is not None:
         for place, header in enumerate(batch.headers):
-            if (verdict := own.get_verdict(place)) is not None:
+            verdict = own_ballot.get_verdict(place)
+            if verdict is not None:
                 yield header.update_id, verdict
-    if ballots:
-        for update, listed in pending.items():
-            ballot = ballots.get(listed.update_list)
-            if ballot is not None and (verdict := ballot.get_verdict(listed.place)) is not None:
-                yield update, verdict
+
+    if not ballots:
+        return
+    for update, listed in pending.items():
+        ballot = ballots.get(listed.update_list)
+        verdict = None if ballot is None else ballot.get_verdict(listed.place)
+        if verdict is not None:
+            yield update, verdict

@@ -42,11 +42,14 @@ def is_announceable(state: ChainState, record: MaskingKey) -> bool:
 def apply_masking_key(state: ChainState, record: MaskingKey) -> ChainState:
     """Replace a member's masking key. It is used from the next block that closes (MASK-2).
 
-    **Raises** RemoteProtocolError if the chain has no secure aggregation, or the record is outdated or no member's.
+    Raises:
+        RemoteProtocolError: The chain has no secure aggregation, the sender is not a member, the record is outdated, or
+            the key is not acceptable.
     """
     if not is_announceable(state, record):
         raise RemoteProtocolError("MASK-2", "a member's new key for secure aggregation", f"one at {record.height}")
     validate_public_key(record.key)
+
     entry = MaskingKeyEntry(record.key, record.height, record.num_examples)
     return replace(state, core=replace(state.core, masking_keys={**state.core.masking_keys, record.member: entry}))
 
@@ -60,55 +63,72 @@ def is_usable(cohort: Cohort, configuration: Configuration) -> bool:
 def needs_new_cohort(state: ChainState) -> bool:
     """Return whether the open round closes without a step, because only the next cohort can make one (MASK-4)."""
     core = state.core
-    if (cohort := core.cohort) is None:
+    cohort = core.cohort
+    if cohort is None:
         return False
-    new = {member for member, entry in core.masking_keys.items() if cohort.get_masking_key(member) != entry.key}
+
+    with_new_key = {key for key, entry in core.masking_keys.items() if cohort.get_masking_key(key) != entry.key}
+    keyed_validators = core.masking_keys.keys() & state.validators
     decided = state.round_view.decided_trainers
     # An absent trainer may have to wait for some blocks before it returns. So each sign of its life counts.
-    alive = new.union(decided)
+    alive = with_new_key.union(decided)
     present = {key for key, entry in core.trainers.items() if key in alive or not entry.status.is_absent}
-    validators = core.masking_keys.keys() & state.validators
+
     minimum = state.params.sync.min_updates
-    if len(present & core.masking_keys.keys()) < minimum or len(validators) < state.quorum:
+    is_next_usable = len(present & core.masking_keys.keys()) >= minimum and len(keyed_validators) >= state.quorum
+    if not is_next_usable:
         return False
-    gains_trainer = len(decided) < minimum and not new.isdisjoint(core.trainers)
-    if not gains_trainer and len(validators - new) >= state.quorum:
+
+    gains_needed_trainer = len(decided) < minimum and not with_new_key.isdisjoint(core.trainers)
+    can_still_unmask = len(keyed_validators - with_new_key) >= state.quorum
+    if can_still_unmask and not gains_needed_trainer:
         return False
-    return core.step > 0 or (len(validators) == len(state.validators) and present <= alive)
+
+    # Until its deadline, the round waits for the members that may still announce a key.
+    has_heard_from_all = len(keyed_validators) == len(state.validators) and present <= alive
+    return core.step > 0 or has_heard_from_all
 
 
 def draw_cohort(core: CoreState, configuration: Configuration, body: Body) -> CoreState:
-    """Return the core state after a round with the cohort for its block (MASK-3).
+    """Return the core state with the cohort for the block of a round that has closed (MASK-3).
 
-    ``configuration`` is that of the next round, and ``body`` the round's.
+    Args:
+        core: The core state after the round. Without secure aggregation, it is returned as it is.
+        configuration: The configuration of the next round.
+        body: The body of the round's block, whose peaks give the next ranges.
     """
     if core.cohort is None:
         return core
+
     members = {*core.trainers, *configuration.validators}
     keys = {member: entry for member, entry in sorted(core.masking_keys.items()) if member in members}
     trainers = {member: entry for member, entry in keys.items() if member in core.trainers}
     levels = _compute_levels(configuration.params, core, trainers)
+
     cohort = Cohort(
-        {member: CohortTrainer(entry.key, own) for (member, entry), own in zip(trainers.items(), levels, strict=True)},
-        {member: entry.key for member, entry in keys.items() if member not in trainers},
-        _compute_exponents(core.cohort.exponents, body),
+        trainers={member: CohortTrainer(entry.key, levels[member]) for member, entry in trainers.items()},
+        validators={member: entry.key for member, entry in keys.items() if member not in trainers},
+        exponents=_compute_exponents(core.cohort.exponents, body),
     )
     return replace(core, masking_keys=keys, cohort=cohort)
 
 
-def _compute_levels(params: ChainParams, core: CoreState, trainers: dict[bytes, MaskingKeyEntry]) -> list[int]:
+def _compute_levels(params: ChainParams, core: CoreState, trainers: dict[bytes, MaskingKeyEntry]) -> dict[bytes, int]:
+    """Divide ``LEVELS`` among the trainers by their sizes. Masked chains have no trust, so it is 1 for all."""
     agreed = get_agreed_sizes(params.weights)
     standings = [
-        Standing(1, core.trainers[key].num_examples or entry.num_examples, agreed.get(key, 0))
+        Standing(trust=1, num_examples=core.trainers[key].num_examples or entry.num_examples, agreed=agreed.get(key, 0))
         for key, entry in trainers.items()
     ]
-    return [max(1, weight * LEVELS // WEIGHT_ONE) for weight in compute_weights(params.weights, standings, standings)]
+    weights = compute_weights(params.weights, submitters=standings, active=standings)
+    return {key: max(1, weight * LEVELS // WEIGHT_ONE) for key, weight in zip(trainers, weights, strict=True)}
 
 
 def _compute_exponents(exponents: tuple[int, ...], body: Body) -> tuple[int, ...]:
     """Return the exponents of the next ranges (MASK-12)."""
     if body.unmasking is None:
         return exponents
+
     # Garbage must not widen the ranges, or honest updates would be rounded to noise after it has stopped.
     has_step = any(item.is_aggregated for item in body.decisions)
 

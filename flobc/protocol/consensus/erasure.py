@@ -20,33 +20,42 @@ from flobc.protocol.sync_schemes import get_oldest_base
 def apply_forget(state: ChainState, record: Forget) -> ChainState:
     """Add a member's request to forget updates (PRIV-9).
 
-    **Raises** RemoteProtocolError if updates are not encrypted, if the sender is not a member, or if the request
-    concerns updates of later blocks or no more updates than the sender's last one.
+    Raises:
+        RemoteProtocolError: Updates are not encrypted, the sender is not a member, or the request concerns updates of
+            later blocks or no more updates than the sender's last one.
     """
     core = state.core
     require_encryption(state, "PRIV-9")
     if not _is_trainer(core, record.member) and record.member not in state.validators:
         raise RemoteProtocolError("PRIV-9", "a trainer or validator of this chain", record.member.hex()[:12])
+
     last = core.forgets.get(record.member)
     minimum = 1 if last is None else last.before + 1
     if not minimum <= record.before <= core.height + 1:
         raise RemoteProtocolError("PRIV-9", f"a base height from {minimum} to {core.height + 1}", str(record.before))
-    number = 1 + max((entry.number for entry in core.forgets.values()), default=0)
-    forgets = {**core.forgets, record.member: ForgetEntry(record.before, number)}
-    return replace(state, core=replace(core, forgets=forgets))
+
+    entry = ForgetEntry(record.before, number=_get_newest_request(core) + 1)
+    return replace(state, core=replace(core, forgets={**core.forgets, record.member: entry}))
 
 
 def apply_forgotten(state: ChainState, record: Forgotten) -> ChainState:
     """Note that a validator has carried out all requests up to a number (PRIV-10).
 
-    **Raises** RemoteProtocolError if there is no such request, or if the validator has confirmed it before.
+    Raises:
+        RemoteProtocolError: There is no such request, or the validator has confirmed it before.
     """
     core = state.core
     minimum = core.forgotten.get(record.validator, 0) + 1
-    newest = max((entry.number for entry in core.forgets.values()), default=0)
+    newest = _get_newest_request(core)
     if not minimum <= record.number <= newest:
         raise RemoteProtocolError("PRIV-10", f"a request from {minimum} to {newest}", str(record.number))
+
     return replace(state, core=replace(core, forgotten={**core.forgotten, record.validator: record.number}))
+
+
+def _get_newest_request(core: CoreState) -> int:
+    """Return the number of the newest request to forget updates, or 0 if there is none."""
+    return max((entry.number for entry in core.forgets.values()), default=0)
 
 
 def get_forgotten_before(state: ChainState, member: bytes) -> int:
@@ -69,8 +78,9 @@ def get_agreed_height(state: ChainState) -> int:
     What a quorum of earlier validators wanted stays in force.
     """
     forgets = state.core.forgets
-    asked = sorted((forgets[key].before for key in state.validators if key in forgets), reverse=True)
-    return max(state.core.forgotten_before, asked[state.quorum - 1] if len(asked) >= state.quorum else 0)
+    heights = sorted((forgets[key].before for key in state.validators if key in forgets), reverse=True)
+    agreed = heights[state.quorum - 1] if len(heights) >= state.quorum else 0
+    return max(state.core.forgotten_before, agreed)
 
 
 def is_forgotten(state: ChainState, trainer: bytes, base_height: int) -> bool:
@@ -80,7 +90,7 @@ def is_forgotten(state: ChainState, trainer: bytes, base_height: int) -> bool:
 
 def count_forgetting(core: CoreState) -> tuple[int, int]:
     """Return how many members had updates forgotten, and how many validators have carried out all requests."""
-    newest = max((entry.number for entry in core.forgets.values()), default=0)
+    newest = _get_newest_request(core)
     return len(core.forgets), sum(number == newest for number in core.forgotten.values())
 
 
@@ -89,6 +99,7 @@ def get_settled_before(state: ChainState, validator: bytes) -> int:
     entries = state.core.reading_keys.get(validator, ())
     if not entries:
         return 0
+
     # The closed round may still wait for its certificate. Its updates were allowed one block earlier.
     oldest = get_oldest_base(state.params.sync, max(0, state.core.height - 1))
     return min(entries[0].from_height, oldest)
@@ -96,14 +107,17 @@ def get_settled_before(state: ChainState, validator: bytes) -> int:
 
 def find_due_request(state: ChainState, validator: bytes) -> int:
     """Return the number up to which this validator can carry out all requests now; 0 if there is none (PRIV-10)."""
-    forgets = state.core.forgets
-    if not forgets:  # this runs after every record
+    core = state.core
+    if not core.forgets:  # this runs after every record
         return 0
+
     settled = get_settled_before(state, validator)
     agreed = get_agreed_height(state)
-    waiting = [
-        entry.number
-        for member, entry in forgets.items()
-        if (entry.before if _is_trainer(state.core, member) else min(entry.before, agreed)) > settled
-    ]
-    return min(waiting) - 1 if waiting else max(entry.number for entry in forgets.values())
+    waiting = []
+    for member, entry in core.forgets.items():
+        # A validator's request takes effect only as far as a quorum agrees.
+        before = entry.before if _is_trainer(core, member) else min(entry.before, agreed)
+        if before > settled:
+            waiting.append(entry.number)
+
+    return min(waiting) - 1 if waiting else _get_newest_request(core)

@@ -36,17 +36,20 @@ from flobc.protocol.trust_policies import admit
 
 
 def _validate_invitation(state: ChainState, join: Join) -> Invitation:
-    admission = state.params.admission
+    """Return the invitation of a join, after checking that it is genuine, still valid, and the trainer's to use."""
     invitation = join.invitation
     if invitation is None:
         raise RemoteProtocolError("CHAIN-9", "an invitation", "none")
-    if invitation.operator != admission.operator or invitation.chain != state.chain or not verify_message(invitation):
+    is_for_chain = invitation.operator == state.params.admission.operator and invitation.chain == state.chain
+    if not is_for_chain or not verify_message(invitation):
         raise RemoteProtocolError("CHAIN-9", "an invitation signed by this chain's operator", "another")
+
     if state.core.height >= invitation.expires_height:
         raise RemoteProtocolError("CHAIN-9", f"a height below {invitation.expires_height}", str(state.core.height))
     used = state.core.invitations.get(invitation.invite_key, 0)
     if used >= invitation.max_joins:
         raise RemoteProtocolError("CHAIN-9", f"at most {invitation.max_joins} joins", f"{used} before this one")
+
     message = countersigning_bytes(state.chain, join.trainer, invitation.invite_key, join.name)
     if not verify_signature(invitation.invite_key, message, join.countersignature):
         raise RemoteProtocolError("CHAIN-9", "the invitation key's countersignature", "another")
@@ -68,20 +71,19 @@ def count_free_places(state: ChainState) -> int:
     return max(0, min(in_block, _get_trainer_limit(state) - len(state.core.trainers)))
 
 
-def apply_join(state: ChainState, join: Join) -> ChainState:
-    """Admit a trainer (CHAIN-9). Under ``flobc_plus``, the trust of all other trainers stays the same (TRUST).
-
-    **Raises** RemoteProtocolError if the chain's admission mode or its limits do not allow it.
-    """
+def _validate_newcomer(state: ChainState, join: Join) -> None:
+    """Check that a join has an unused key and a valid name, and that the chain has room for it."""
     core = state.core
     admission = state.params.admission
+
     validate_public_key(join.trainer)
-    if join.trainer in core.trainers or join.trainer in (*state.validators, *state.incoming):
+    if join.trainer in core.trainers or join.trainer in state.validators or join.trainer in state.incoming:
         raise RemoteProtocolError("CHAIN-9", "a key that is not a member yet", join.trainer.hex()[:12])
     if join.trainer in core.removed:
         raise RemoteProtocolError("CHAIN-9", "a trainer that no plan has removed", join.trainer.hex()[:12])
     if not is_valid_name(join.name):
         raise RemoteProtocolError("CHAIN-50", "a valid name", "another")
+
     if not count_free_places(state):
         raise RemoteProtocolError(
             "CHAIN-9",
@@ -90,25 +92,36 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
         )
     if admission.mode == "allowlist":
         raise RemoteProtocolError("CHAIN-9", "a trainer of the genesis", join.trainer.hex()[:12])
+
+
+def apply_join(state: ChainState, join: Join) -> ChainState:
+    """Admit a trainer (CHAIN-9). Under ``flobc_plus``, the trust of all other trainers stays the same (TRUST).
+
+    Raises:
+        RemoteProtocolError: The key, the name or the invitation is invalid, or the chain's admission mode or its
+            limits do not allow the join.
+    """
+    core = state.core
+    _validate_newcomer(state, join)
+
+    is_invited = state.params.admission.mode == "invite"
     invitations = core.invitations
-    if admission.mode == "invite":
-        key = _validate_invitation(state, join).invite_key
-        invitations = {**invitations, key: invitations.get(key, 0) + 1}
+    if is_invited:
+        invite_key = _validate_invitation(state, join).invite_key
+        invitations = {**invitations, invite_key: invitations.get(invite_key, 0) + 1}
 
     names = get_names(state.genesis, core)
-    name = names.get(join.trainer) or choose_name(join.name, names.values(), is_vouched=admission.mode == "invite")
-    entry = TrainerEntry(core.height, by_genesis=False)
-    return replace(
-        state,
-        core=replace(
-            core,
-            trust=admit(state.params.trust, core.trust, join.trainer, core.height),
-            trainers={**core.trainers, join.trainer: entry},
-            joins=core.joins + 1,
-            invitations=invitations,
-            names={**core.names, join.trainer: name},
-        ),
+    name = names.get(join.trainer) or choose_name(join.name, names.values(), is_vouched=is_invited)
+
+    core = replace(
+        core,
+        trust=admit(state.params.trust, core.trust, join.trainer, core.height),
+        trainers={**core.trainers, join.trainer: TrainerEntry(admitted_height=core.height, by_genesis=False)},
+        joins=core.joins + 1,
+        invitations=invitations,
+        names={**core.names, join.trainer: name},
     )
+    return replace(state, core=core)
 
 
 def is_equivocation(first: UpdateHeader | Seal, second: UpdateHeader | Seal) -> bool:
@@ -118,14 +131,15 @@ def is_equivocation(first: UpdateHeader | Seal, second: UpdateHeader | Seal) -> 
     signatures must be valid.
     """
     if isinstance(first, UpdateHeader) and isinstance(second, UpdateHeader):
-        conflict = build_identity_key(first) == build_identity_key(second)
-        conflict = conflict and compute_update_id(first) != compute_update_id(second)
+        has_same_identity = build_identity_key(first) == build_identity_key(second)
+        is_conflict = has_same_identity and compute_update_id(first) != compute_update_id(second)
     elif isinstance(first, Seal) and isinstance(second, Seal):
-        conflict = (first.validator, first.height) == (second.validator, second.height)
-        conflict = conflict and first.header != second.header
+        has_same_identity = first.validator == second.validator and first.height == second.height
+        is_conflict = has_same_identity and first.header != second.header
     else:
         return False
-    return conflict and first.chain == second.chain and verify_message(first) and verify_message(second)
+
+    return is_conflict and first.chain == second.chain and verify_message(first) and verify_message(second)
 
 
 def build_evidence(first: bytes, second: bytes) -> Evidence:
@@ -138,17 +152,19 @@ def apply_evidence(state: ChainState, evidence: Evidence) -> ChainState:
 
     A trainer loses trust when the round closes. A validator loses its votes.
 
-    **Raises** RemoteProtocolError if the two records do not conflict, if a signature is invalid, or if the node was
-    already punished.
+    Raises:
+        RemoteProtocolError: The two records do not conflict, a signature is invalid, or the node was already punished.
     """
     first = decode_record(evidence.first)
     second = decode_record(evidence.second)
+
     if evidence.first >= evidence.second:
         raise RemoteProtocolError("CHAIN-12", "the two records in ascending order", "another order")
     if not (isinstance(first, UpdateHeader | Seal) and isinstance(second, UpdateHeader | Seal)):
         raise RemoteProtocolError("CHAIN-12", "two update headers or two seals", type(first).__name__)
     if first.chain != state.chain or not is_equivocation(first, second):
         raise RemoteProtocolError("CHAIN-12", "two signed records that conflict", "two records that do not conflict")
+
     if isinstance(first, Seal):
         return _mute_validator(state, first.validator, evidence)
     return _convict_trainer(state, first, evidence)
@@ -158,8 +174,11 @@ def _mute_validator(state: ChainState, validator: bytes, evidence: Evidence) -> 
     core = state.core
     if validator not in state.validators or validator in core.muted:
         raise RemoteProtocolError("CHAIN-12", "a validator that was not convicted before", validator.hex()[:12])
+
     muted = tuple(sorted((*core.muted, validator)))
     state = replace(state, core=replace(core, muted=muted, evidence=(*core.evidence, evidence)))
+
+    # A plan is cancelled if too few of its validators would have a vote (CHAIN-13).
     if core.scheduled is not None and not can_decide(state, core.scheduled.plan):
         return replace(state, core=replace(state.core, scheduled=None))
     return state
@@ -167,25 +186,24 @@ def _mute_validator(state: ChainState, validator: bytes, evidence: Evidence) -> 
 
 def _convict_trainer(state: ChainState, header: UpdateHeader, evidence: Evidence) -> ChainState:
     core = state.core
-    key = build_identity_key(header)
-    known = core.known.get(key)
-    in_window = is_in_window(state, header.base_height)
-    if header.trainer not in core.trainers or not in_window:
+    identity = build_identity_key(header)
+    known = core.known.get(identity)
+
+    if header.trainer not in core.trainers or not is_in_window(state, header.base_height):
         raise RemoteProtocolError("CHAIN-12", "a member's update within the staleness window", "another update")
     # One conviction per round is enough, and it bounds how much evidence one key can add to a block.
     if header.trainer in core.convicted or (known is not None and known.convicted):
         raise RemoteProtocolError("CHAIN-12", "a conflict that was not punished before", "one that was")
-    mark = known or KnownHeader(
-        compute_update_id(header), header.trainer, header.base_height, header.payload_root, core.position
+
+    # The identity becomes known even if the log has neither header, so that neither can be listed later.
+    if known is None:
+        known = KnownHeader(header.update_id, header.trainer, header.base_height, header.payload_root, core.position)
+
+    core = replace(
+        core,
+        pending={update: item for update, item in core.pending.items() if build_identity_key(item.header) != identity},
+        known={**core.known, identity: replace(known, convicted=True)},
+        evidence=(*core.evidence, evidence),
+        convicted=tuple(sorted((*core.convicted, header.trainer))),
     )
-    pending = {update: item for update, item in core.pending.items() if build_identity_key(item.header) != key}
-    return replace(
-        state,
-        core=replace(
-            core,
-            pending=pending,
-            known={**core.known, key: replace(mark, convicted=True)},
-            evidence=(*core.evidence, evidence),
-            convicted=tuple(sorted((*core.convicted, header.trainer))),
-        ),
-    )
+    return replace(state, core=core)

@@ -26,7 +26,11 @@ MAX_READING_KEYS = 8
 
 
 def require_encryption(state: ChainState, rule: str) -> None:
-    """Check that the chain's updates are encrypted. **Raises** RemoteProtocolError, which names the ``rule``."""
+    """Check that the chain's updates are encrypted.
+
+    Raises:
+        RemoteProtocolError: They are not. The error names ``rule``.
+    """
     if state.params.payloads != "encrypted":
         raise RemoteProtocolError(rule, "a chain with encrypted updates", "one whose updates anyone can read")
 
@@ -37,13 +41,17 @@ def get_recipients(state: ChainState, base_height: int) -> tuple[bytes, ...]:
     The result is the same at all nodes whose open round follows the block of ``base_height`` or a later one, as long as
     the base is allowed.
     """
-    announced = state.core.reading_keys
     recipients = state.core.recipients
     since = max((height for height in recipients if height <= base_height), default=min(recipients))
-    return tuple(
-        next((entry.key for entry in reversed(announced.get(key, ())) if entry.from_height <= base_height), key)
-        for key in recipients[since]
-    )
+    return tuple(_get_reading_key(state.core, validator, base_height) for validator in recipients[since])
+
+
+def _get_reading_key(core: CoreState, validator: bytes, base_height: int) -> bytes:
+    """Return a validator's newest reading key that holds for this base, or else its signing key."""
+    for entry in reversed(core.reading_keys.get(validator, ())):
+        if entry.from_height <= base_height:
+            return entry.key
+    return validator
 
 
 def get_next_number(state: ChainState, validator: bytes) -> int:
@@ -58,40 +66,61 @@ def get_next_number(state: ChainState, validator: bytes) -> int:
 def apply_reading_key(state: ChainState, record: ReadingKey) -> ChainState:
     """Add a validator's new reading key. It holds from the next block that closes (PRIV-6).
 
-    **Raises** RemoteProtocolError if updates are not encrypted, if the number is not the next one, if the key is not
-    acceptable, or if the validator announces too many keys.
+    Raises:
+        RemoteProtocolError: Updates are not encrypted, the number is not the next one, the key is not acceptable, or
+            the validator announces too many keys.
     """
     core = state.core
-    require_encryption(state, "PRIV-6")
     entries = core.reading_keys.get(record.validator, ())
     number = get_next_number(state, record.validator)
+
+    require_encryption(state, "PRIV-6")
     if record.number != number:
         raise RemoteProtocolError("PRIV-6", f"reading key {number} of this validator", f"number {record.number}")
-    if len(entries) >= MAX_READING_KEYS or (entries and entries[-1].from_height > core.height):
+    has_announced_this_round = bool(entries) and entries[-1].from_height > core.height
+    if len(entries) >= MAX_READING_KEYS or has_announced_this_round:
         raise RemoteProtocolError("PRIV-6", f"one reading key per block and {MAX_READING_KEYS} at a time", "one more")
     validate_public_key(record.key)
-    entry = ReadingKeyEntry(number, record.key, core.height + 1)
+
+    entry = ReadingKeyEntry(number, record.key, from_height=core.height + 1)
     return replace(state, core=replace(core, reading_keys={**core.reading_keys, record.validator: (*entries, entry)}))
 
 
 def update_recipients(state: ChainState, core: CoreState, validators: tuple[bytes, ...]) -> CoreState:
     """Return ``core`` with the recipients for its own height, and without what no update can need any more (PRIV-7).
 
-    ``state`` is the one in which a round closes, ``core`` the core state after it, and ``validators`` those of the next
-    round. Validators still aggregate the updates of this round, so the keys of these updates are kept for one more
-    block. The newest key of each recipient always stays.
+    Args:
+        state: The state in which a round closes.
+        core: The core state after this round.
+        validators: The validators of the next round.
     """
-    oldest = get_oldest_base(state.params.sync, state.core.height)
+    # This is the window of the closing round, not of the next one: validators still have to aggregate its updates.
+    oldest_base = get_oldest_base(state.params.sync, state.core.height)
+    recipients = _drop_replaced_recipients(core.recipients, oldest_base)
+
     planned = () if core.scheduled is None else core.scheduled.plan.configuration.validators
-    wanted = tuple(sorted({*validators, *planned}))
-    since = max((height for height in core.recipients if height <= oldest), default=0)
-    recipients = {height: keys for height, keys in core.recipients.items() if height >= since}
-    if recipients[max(recipients)] != wanted:
-        recipients[core.height] = wanted
-    readers = {key for keys in recipients.values() for key in keys}
-    kept = {
-        validator: entries[[entry.from_height <= oldest for entry in entries[1:]].count(True) :]
+    next_recipients = tuple(sorted({*validators, *planned}))
+    if recipients[max(recipients)] != next_recipients:
+        recipients[core.height] = next_recipients
+
+    readers = set().union(*recipients.values())
+    reading_keys = {
+        validator: _drop_replaced_keys(entries, oldest_base)
         for validator, entries in core.reading_keys.items()
         if validator in readers
     }
-    return replace(core, recipients=recipients, reading_keys=kept)
+    return replace(core, recipients=recipients, reading_keys=reading_keys)
+
+
+def _drop_replaced_recipients(
+    recipients: dict[int, tuple[bytes, ...]], oldest_base: int
+) -> dict[int, tuple[bytes, ...]]:
+    """Drop the recipients of each height before the one that holds for the oldest base that an update may have."""
+    since = max((height for height in recipients if height <= oldest_base), default=0)
+    return {height: keys for height, keys in recipients.items() if height >= since}
+
+
+def _drop_replaced_keys(entries: tuple[ReadingKeyEntry, ...], oldest_base: int) -> tuple[ReadingKeyEntry, ...]:
+    """Drop each key whose successor already holds for the oldest base that an update may have. The newest stays."""
+    replaced = sum(successor.from_height <= oldest_base for successor in entries[1:])
+    return entries[replaced:]

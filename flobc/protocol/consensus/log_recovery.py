@@ -50,14 +50,16 @@ class LockedRound:
 
     @property
     def progress(self) -> tuple[int, bool]:
-        """A key that sorts rounds by how far they take a log."""
+        """The height, and whether the block is certified. This sorts rounds by how far they take a log."""
         return self.header.height, bool(self.certificate)
 
     @property
     def senders(self) -> tuple[bytes, ...]:
         """The validators that may write this round to a log: its own, and those that its certified block appoints."""
-        following = self.header.next_configuration if self.certificate else None
-        return (*self.header.validators, *(() if following is None else following.validators))
+        following = self.header.next_configuration
+        if following is None or not self.certificate:
+            return self.header.validators
+        return self.header.validators + following.validators
 
 
 def split_round(chain: bytes, validator: bytes, locked: LockedRound) -> list[RecoveryPiece]:
@@ -76,9 +78,9 @@ def is_behind(state: ChainState, locked: LockedRound) -> bool:
 
     Kafka may be lost twice before the next block. The log can then have locked an abandoned header of the same height.
     """
-    closed = state.closed
-    is_locked = closed is not None and closed.locked is not None
-    return ((state.height + 1, False) if is_locked else (state.height, True)) < locked.progress
+    is_locked = state.closed is not None and state.closed.locked is not None
+    progress = (state.height + 1, False) if is_locked else (state.height, True)
+    return progress < locked.progress
 
 
 def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
@@ -87,45 +89,63 @@ def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
     The sender may be unknown so far, because a new log does not show who has joined the chain. So pieces are bounded in
     memory, and the sender is checked when the round is complete.
 
-    **Raises** RemoteProtocolError if the log has reached the round, if the piece is not the sender's next one, or if
-    the round is not proved.
+    Raises:
+        RemoteProtocolError: The log has reached the round, the piece is not the sender's next one, or the round is not
+            proved.
     """
     if piece.height <= state.height:
         raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
-    held = state.recovery.get(piece.validator, ()) if piece.index else ()
-    is_last = piece.index + 1 == piece.count
-    if piece.index != len(held) or not piece.index < piece.count <= MAX_PIECES:
-        raise RemoteProtocolError("CHAIN-21", f"piece {len(held)}", f"piece {piece.index} of {piece.count}")
-    if is_last:
+
+    # With piece 0, a sender starts again.
+    earlier = state.recovery.get(piece.validator, ()) if piece.index else ()
+    if piece.index != len(earlier) or not piece.index < piece.count <= MAX_PIECES:
+        raise RemoteProtocolError("CHAIN-21", f"piece {len(earlier)}", f"piece {piece.index} of {piece.count}")
+    pieces = (*earlier, piece.data)
+
+    if len(pieces) == piece.count:
         try:
-            return _continue_from(state, piece, decode(LockedRound, b"".join((*held, piece.data))))
+            return _continue_from(state, piece, decode(LockedRound, b"".join(pieces)))
         except VerificationError as error:
             raise RemoteProtocolError("CHAIN-21", "a round that a quorum has locked", str(error)) from error
-    if len(piece.data) != PIECE_BYTES or state.recovery.get(piece.validator) == (*held, piece.data):
+
+    if len(piece.data) != PIECE_BYTES or state.recovery.get(piece.validator) == pieces:
         raise RemoteProtocolError("CHAIN-21", f"a new piece of {PIECE_BYTES} bytes", f"{len(piece.data)} bytes")
-    recovery = {key: pieces for key, pieces in state.recovery.items() if key != piece.validator}
-    recovery[piece.validator] = (*held, piece.data)
+    return _store_pieces(state, piece.validator, pieces)
+
+
+def _store_pieces(state: ChainState, sender: bytes, pieces: tuple[bytes, ...]) -> ChainState:
+    """Store a sender's pieces. If there are too many, evict the senders that have been silent for the longest time."""
+    recovery = dict(state.recovery)
+    recovery.pop(sender, None)  # so that it moves to the end of the order
+    recovery[sender] = pieces
+
     while sum(map(len, recovery.values())) > MAX_PIECES:
-        del recovery[next(iter(recovery))]  # the sender that has been silent for the longest time
+        del recovery[next(iter(recovery))]
     return replace(state, recovery=recovery)
 
 
 def _continue_from(state: ChainState, piece: RecoveryPiece, locked: LockedRound) -> ChainState:
-    """Return the state right after the round closed. **Raises** VerificationError, RemoteProtocolError."""
+    """Check the proof of a complete round, and return the state right after this round closed."""
     header = locked.header
     genesis = state.genesis
+
+    certified = list(locked.reconfigurations)
+    if header.height > 1:  # the genesis has no certificate
+        certified.append(locked.parent)
     # What the log has shown stays known. So validators that have left cannot appoint others.
-    parent = [locked.parent] if header.height > 1 else []
-    known = extend(genesis, state.chain, state.reconfigurations, [*locked.reconfigurations, *parent])
+    known = extend(genesis, state.chain, state.reconfigurations, certified)
+
     require_chain(state.chain, header, header.height)
     require_quorum(genesis, known, header, locked.readys)
     if locked.certificate:
         require_quorum(genesis, known, header, locked.certificate)
+
     if not is_behind(state, locked):
         raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
     if header.height != piece.height or piece.validator not in locked.senders:
         raise RemoteProtocolError("CHAIN-21", f"round {piece.height} from one of its validators", "another")
-    block = Block(header, (), decode(Body, locked.body))
+
+    block = Block(header, certificate=(), body=decode(Body, locked.body))
     recovered = build_closed_state(genesis, known, locked.parent, block, decode_state(locked.core, header.state))
     if state.closed is not None and recovered.closed is not None and state.closed.template == recovered.closed.template:
         raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", "the closed round")

@@ -38,6 +38,7 @@ def _exceeds_total_limit(state: ChainState, done: ScoringPass, recent: RecentLos
         read_loss(own.model) - compute_limit(state.params.scoring, recent[key], has_statistics=has_statistics)
         for key, own in done.measurements.items()
     )
+
     # The d largest excesses may be lies, so they count only as much as the next one.
     doubted = count_doubted(len(state.validators))
     believed = excesses[-(doubted + 1)]
@@ -46,18 +47,21 @@ def _exceeds_total_limit(state: ChainState, done: ScoringPass, recent: RecentLos
 
 def _lowers_total_loss(state: ChainState, done: ScoringPass) -> bool:
     """Return whether a model's total loss is at most the parent's, at a price that all but d validators accept."""
-    share = 0 if done.backstop is Backstop.SHORT_STEP else state.params.scoring.lone_validator_ppm
+    share_ppm = 0 if done.backstop is Backstop.SHORT_STEP else state.params.scoring.lone_validator_ppm
+
     total_change = 0
     objections = 0
     for key, own in done.measurements.items():
         parent_loss = read_loss(own.parent)
         model_loss = read_loss(own.model)
+        total_change += model_loss - parent_loss
+
         lowest_loss = min(parent_loss, read_loss(state.core.lowest_losses.get(key, own.parent)))
         progress = read_loss(own.constant) - lowest_loss
-        ceiling = lowest_loss + progress * share // (CEILING_DIVISOR * PPM)
-        total_change += model_loss - parent_loss
+        ceiling = lowest_loss + progress * share_ppm // (CEILING_DIVISOR * PPM)
         if model_loss > parent_loss and model_loss > ceiling:
             objections += 1
+
     approvals = len(done.measurements) - objections
     doubted = count_doubted(len(state.validators))
     return total_change <= 0 and objections <= doubted and approvals > doubted
@@ -68,6 +72,7 @@ def end_masked_round(core: CoreState, last: ScoringPass) -> CoreState:
     lowest = dict(core.lowest_losses)
     for key, own in last.measurements.items():
         lowest[key] = min(lowest.get(key, own.parent), own.parent, key=read_loss)
+
     # A short step gets no ceiling, so it could never learn one site's own classes. After a round without a step, the
     # next one therefore starts again with the plain step (backoff 1).
     backoff = 1 if last.backstop is Backstop.NO_STEP else core.backoff

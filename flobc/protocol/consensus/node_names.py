@@ -20,9 +20,12 @@ def name_added_nodes(genesis: Genesis, core: CoreState, plan: Plan) -> dict[byte
     """
     names = get_names(genesis, core)
     trainers = {*core.trainers, *core.removed, *plan.admitted}
+
     added: dict[bytes, str] = {}
     for key, asked in sorted(plan.names.items()):
-        if key not in names:
-            taken = (name for other, name in (names | added).items() if (other in trainers) == (key in trainers))
-            added[key] = choose_name(asked, taken, is_vouched=True)
+        if key in names:
+            continue
+        is_trainer = key in trainers
+        taken = [name for other, name in (names | added).items() if (other in trainers) == is_trainer]
+        added[key] = choose_name(asked, taken, is_vouched=True)
     return added

@@ -8,7 +8,7 @@ answers, and rounds still wait for it. If it has not answered after a short grac
 The status never enters trust, probation or weights. Absent trainers stay active for as long as silent ones do, so the
 limits on the other trainers' weights and norms still count them.
 
-**Source**: ADR 46. Suspicion that a member can refute is from SWIM; Das, Gupta and Motivala, DSN 2002.
+ADR 46 explains the design. A suspicion that a member can refute comes from SWIM (Das, Gupta and Motivala, DSN 2002).
 """
 
 from __future__ import annotations
@@ -34,7 +34,11 @@ MAX_DOUBLINGS = 6
 def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
     """Return whether a trainer may ask rounds to wait for it again, after the round of ``height`` closed (SYNC-24)."""
     doublings = entry.returns + 1 - params.liveness_rounds
-    return doublings < 0 or height >= entry.absent_height + (params.liveness_rounds << min(doublings, MAX_DOUBLINGS))
+    if doublings < 0:
+        return True
+
+    delay_rounds = params.liveness_rounds << min(doublings, MAX_DOUBLINGS)
+    return height >= entry.absent_height + delay_rounds
 
 
 def is_finished(params: ChainParams, status: Status) -> bool:
@@ -51,7 +55,8 @@ def is_over(state: ChainState) -> bool:
     """Return whether so many trainers have finished that the open round cannot get enough updates (SYNC-27)."""
     trainers = state.core.trainers
     finished = {key for key, entry in trainers.items() if is_finished(state.params, entry.status)}
-    finished -= {item.header.trainer for item in state.core.pending.values()}
+    finished -= {item.header.trainer for item in state.core.pending.values()}  # their last updates still count
+
     is_open = state.closed is None and state.scoring is None
     return is_open and are_too_few_left(state.params, len(trainers), len(finished))
 
@@ -68,6 +73,7 @@ def is_applicable(state: ChainState, record: Presence) -> bool:
     """Return whether a record with a valid signature would change its trainer's status now (SYNC-22 to SYNC-24)."""
     if not is_newest_presence(state, record) or record.height > state.core.height:
         return False
+
     entry = state.core.trainers[record.trainer]
     if record.status is Status.PRESENT:
         return entry.status is not Status.PRESENT and may_return(state.params.sync, entry, state.core.height)
@@ -77,12 +83,14 @@ def is_applicable(state: ChainState, record: Presence) -> bool:
 def apply_presence(state: ChainState, record: Presence) -> ChainState:
     """Let a trainer leave or return (SYNC-22 to SYNC-24).
 
-    **Raises** RemoteProtocolError if the sender is not a trainer, or if the record is outdated or changes nothing.
+    Raises:
+        RemoteProtocolError: The sender is not a trainer, or the record is outdated or changes nothing.
     """
     core = state.core
     if not is_applicable(state, record):
         actual = f"{record.status.name.lower()} with number {record.number} at height {record.height}"
         raise RemoteProtocolError("SYNC-22", "a trainer's newest record, with a change that is allowed now", actual)
+
     entry = replace(core.trainers[record.trainer], status=record.status, presence_number=record.number)
     if record.status is Status.PRESENT:
         entry = replace_fields(entry, returns=entry.returns + 1, missed=0)
@@ -94,13 +102,16 @@ def apply_presence(state: ChainState, record: Presence) -> ChainState:
 def apply_grace_timeout(state: ChainState, timeout: Timeout) -> ChainState:
     """Count a validator whose grace period has ended. With a quorum, the overdue trainers are missing (SYNC-25).
 
-    **Raises** RemoteProtocolError unless this is the validator's first one in an open round with overdue trainers.
+    Raises:
+        RemoteProtocolError: The round is not open or has no overdue trainers, or the validator is muted or has been
+            counted before.
     """
     core = state.core
     if state.closed is not None or timeout.height != core.height + 1 or not state.overdue:
         raise RemoteProtocolError("SYNC-25", "an open round with overdue trainers", f"height {timeout.height}")
     if timeout.validator in core.grace_timeouts or timeout.validator in core.muted:
         raise RemoteProtocolError("SYNC-25", "one timeout per round, from an unconvicted validator", "another")
+
     core = replace(core, grace_timeouts=tuple(sorted((*core.grace_timeouts, timeout.validator))))
     if len(core.grace_timeouts) >= state.quorum:
         missing = {key: replace(core.trainers[key], status=Status.MISSING) for key in state.overdue}
@@ -111,21 +122,20 @@ def apply_grace_timeout(state: ChainState, timeout: Timeout) -> ChainState:
 def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Decision]) -> ChainState:
     """Return the state with the trainers' new statuses, when the open round's updates are fixed (SYNC-24, SYNC-25).
 
-    After the scoring phase, updates that came too late for the block would look as if they had been in time.
+    This must run before the scoring phase. After it, updates that came too late for the block would look as if they had
+    been in time.
     """
     core = state.core
-    sync = state.params.sync
-    view = state.round_view
     trainers = dict(core.trainers)
-    # Without a target, every round lasts until its deadline, and no trainer has caused this.
-    is_at_deadline = closing is Closing.DEADLINE or (closing is Closing.KEYS and core.step > 0)
-    if is_at_deadline and get_target(sync, view) is not None:
-        for key in sorted(set(view.active) - set(view.decided_trainers)):
-            entry = replace_fields(trainers[key], absent_height=core.height, presence_height=core.height + 1)
-            status = Status.OVERDUE if may_return(sync, entry, core.height + 1) else Status.MISSING
-            trainers[key] = replace_fields(entry, status=status)
-    scored = {item.trainer for item in decisions if item.is_scored}
-    for header in (item.header for item in core.pending.values() if is_decided(state, item)):
+
+    for key in _list_late_trainers(state, closing):
+        entry = replace_fields(trainers[key], absent_height=core.height, presence_height=core.height + 1)
+        status = Status.OVERDUE if may_return(state.params.sync, entry, core.height + 1) else Status.MISSING
+        trainers[key] = replace_fields(entry, status=status)
+
+    scored = {decision.trainer for decision in decisions if decision.is_scored}
+    decided = [update.header for update in core.pending.values() if is_decided(state, update)]
+    for header in decided:
         entry = trainers[header.trainer]
         trainers[header.trainer] = replace_fields(
             entry,
@@ -134,4 +144,15 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
             returns=0 if header.trainer in scored else entry.returns,
             last_decided_height=core.height + 1,
         )
+
     return replace(state, core=replace(core, trainers=trainers))
+
+
+def _list_late_trainers(state: ChainState, closing: Closing) -> list[bytes]:
+    """Return the awaited trainers that have missed the deadline of the open round (SYNC-25)."""
+    view = state.round_view
+    is_at_deadline = closing is Closing.DEADLINE or (closing is Closing.KEYS and state.core.step > 0)
+    # Without a target, every round lasts until its deadline, and no trainer has caused this.
+    if not is_at_deadline or get_target(state.params.sync, view) is None:
+        return []
+    return sorted(set(view.active) - set(view.decided_trainers))

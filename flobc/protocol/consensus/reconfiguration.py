@@ -14,18 +14,20 @@
 parent is certified. So all honest validators agree on who certifies each height, and the quorums of two configurations
 never decide the same height. ADR 9 has the full argument.
 
-**Source**: the change of validators in CometBFT, and etcd's members that catch up before they vote.
+The design follows the change of validators in CometBFT, and etcd's members that catch up before they vote.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import replace
+from typing import TypeVar
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Plan
 from flobc.protocol.consensus.erasure import get_agreed_height
 from flobc.protocol.consensus.node_names import name_added_nodes
-from flobc.protocol.consensus.state import ApprovalEntry, ChainState, CoreState, ScheduledPlan
+from flobc.protocol.consensus.state import ApprovalEntry, ChainState, CoreState, PendingUpdate, ScheduledPlan
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import (
@@ -41,9 +43,9 @@ from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import get_oldest_base
 from flobc.protocol.trust_policies import carry
-from flobc.protocol.update_protection import (
-    validate_protection_change,
-)
+from flobc.protocol.update_protection import validate_protection_change
+
+T = TypeVar("T")
 
 MAX_WAITING_BLOCKS = 16
 """A confirmed plan waits at most this many blocks for updates that the incoming validators cannot read."""
@@ -63,7 +65,40 @@ def _list_fixed_params(params: ChainParams) -> dict[str, object]:
 
 
 def validate_plan(state: ChainState, plan: Plan) -> None:
-    """Check that the chain can carry out a plan now, and can run afterwards (CHAIN-13). **Raises** UsageError."""
+    """Check that the chain can carry out a plan now, and can run afterwards (CHAIN-13).
+
+    Raises:
+        UsageError: The plan is for another chain or configuration, changes nothing or a fixed param, or leaves members
+            or params with which no chain can run.
+    """
+    _validate_applies(state, plan)
+
+    params = plan.configuration.params
+    fixed = _list_fixed_params(state.params)
+    for name, value in _list_fixed_params(params).items():
+        if value != fixed[name]:
+            raise UsageError(f"The {name} of a chain cannot change; leave it out of the plan, or start another chain.")
+
+    validators = plan.configuration.validators
+    trainers = _list_trainers(state, plan)
+    validate_validators(validators, trainers, "plan")
+    added_validators = [key for key in validators if key not in state.validators]
+    validate_member_names(plan.names, (added_validators, plan.admitted), "plan")
+    if not can_decide(state, plan):
+        raise UsageError(
+            "The plan keeps so many convicted validators, whose votes do not count, that the others are not a quorum; "
+            "remove them, or add validators."
+        )
+
+    validate_protection_change(state.params, params, len(validators))
+    validate_admission(params, len(trainers))
+    validate_parameters(params)
+    validate_codec(params)
+    validate_agreements(params, "plan")
+
+
+def _validate_applies(state: ChainState, plan: Plan) -> None:
+    """Check that a plan changes the configuration in force, and that the chain allows one more change."""
     if plan.chain != state.chain:
         raise UsageError(
             f"The plan is for chain {plan.chain.hex()[:12]}, not for {state.chain.hex()[:12]}; give the chain for "
@@ -74,31 +109,13 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
             f"The plan changes the configuration of block {plan.configured_at}, but that of block "
             f"{state.configured_at} is in force; propose it again."
         )
+
     if len(state.reconfigurations) >= MAX_RECONFIGURATIONS:
         raise UsageError(
             f"This chain was reconfigured {MAX_RECONFIGURATIONS} times, which is the limit; start another."
         )
     if plan == Plan(plan.chain, plan.configured_at, state.configuration):
         raise UsageError("The plan changes nothing; name a validator, a trainer or a parameter to change.")
-    params = plan.configuration.params
-    fixed = _list_fixed_params(state.params)
-    for name, value in _list_fixed_params(params).items():
-        if value != fixed[name]:
-            raise UsageError(f"The {name} of a chain cannot change; leave it out of the plan, or start another chain.")
-    trainers = _list_trainers(state, plan)
-    validate_validators(plan.configuration.validators, trainers, "plan")
-    added = [key for key in plan.configuration.validators if key not in state.validators]
-    validate_member_names(plan.names, (added, plan.admitted), "plan")
-    if not can_decide(state, plan):
-        raise UsageError(
-            "The plan keeps so many convicted validators, whose votes do not count, that the others are not a quorum; "
-            "remove them, or add validators."
-        )
-    validate_protection_change(state.params, params, len(plan.configuration.validators))
-    validate_admission(params, len(trainers))
-    validate_parameters(params)
-    validate_codec(params)
-    validate_agreements(params, "plan")
 
 
 def can_decide(state: ChainState, plan: Plan) -> bool:
@@ -107,38 +124,44 @@ def can_decide(state: ChainState, plan: Plan) -> bool:
 
 
 def _list_trainers(state: ChainState, plan: Plan) -> set[bytes]:
-    """Return the trainers after a plan. **Raises** UsageError if the plan's lists do not fit the chain."""
+    """Check the lists of trainers in a plan, and return the trainers after it."""
     validate_keys("admitted trainers", plan.admitted, "plan")
     validate_keys("removed trainers", plan.removed, "plan")
     for key in plan.removed:
         if key not in state.core.trainers or key in plan.admitted:
             raise UsageError(f"{key.hex()} is not a trainer that the plan can remove; check the key.")
+
     return {*state.core.trainers, *plan.admitted}.difference(plan.removed)
 
 
 def apply_approve(state: ChainState, approve: Approve) -> ChainState:
     """Replace a validator's approval, and schedule, confirm or cancel the plan (CHAIN-14, CHAIN-15).
 
-    **Raises** RemoteProtocolError if the approval is not newer than the validator's last one or says the same, if the
-    plan is invalid, or if an incoming validator approves another plan than the scheduled one.
+    Raises:
+        RemoteProtocolError: The approval is not newer than the validator's last one or says the same, the plan is
+            invalid, or an incoming validator approves another plan than the scheduled one.
     """
     core = state.core
-    last = core.approvals.get(approve.validator, ApprovalEntry(0, None))
+    last = core.approvals.get(approve.validator, ApprovalEntry(number=0, plan=None))
     digest = None if approve.plan is None else compute_digest(approve.plan)
     if approve.number <= last.number or digest == last.plan:
         raise RemoteProtocolError("CHAIN-14", "an approval that is newer than the last one, and differs", "another")
+
     scheduled = core.scheduled
     is_scheduled = scheduled is not None and approve.plan == scheduled.plan
-    confirms = is_scheduled and scheduled is not None and approve.number == scheduled.position
-    if approve.validator not in state.validators and not confirms:
+    is_confirmation = is_scheduled and scheduled is not None and approve.number == scheduled.position
+    if approve.validator not in state.validators and not is_confirmation:
         raise RemoteProtocolError("CHAIN-15", "an incoming validator's approval of the scheduled plan", "another")
+
     if approve.plan is not None and not is_scheduled:
         try:
             validate_plan(state, approve.plan)
         except UsageError as error:
             raise RemoteProtocolError("CHAIN-13", "a plan that can be carried out", str(error)) from error
+
     approvals = {**core.approvals, approve.validator: ApprovalEntry(approve.number, digest)}
-    return _schedule(replace(state, core=replace(core, approvals=approvals)), approve.plan)
+    state = replace(state, core=replace(core, approvals=approvals))
+    return _confirm_if_ready(_schedule(state, approve.plan))
 
 
 def count_approvals(state: ChainState, plan: Plan) -> int:
@@ -156,16 +179,24 @@ def list_unconfirmed(state: ChainState) -> tuple[bytes, ...]:
 def _schedule(state: ChainState, approved: Plan | None) -> ChainState:
     """Return the state with the plan that a quorum approves now. Only ``approved`` can have gained an approval."""
     core = state.core
-    if core.scheduled is None or count_approvals(state, core.scheduled.plan) < state.quorum:
-        has_quorum = approved is not None and count_approvals(state, approved) >= state.quorum
-        core = replace(
-            core,
-            scheduled=ScheduledPlan(approved, core.position + 1) if approved is not None and has_quorum else None,
-            approvals={key: entry for key, entry in core.approvals.items() if key in state.validators},
-        )
-        state = replace(state, core=core)
-    if core.scheduled is None or core.scheduled.first_base is not None or list_unconfirmed(state):
+    if core.scheduled is not None and count_approvals(state, core.scheduled.plan) >= state.quorum:
         return state
+
+    scheduled = None
+    if approved is not None and count_approvals(state, approved) >= state.quorum:
+        scheduled = ScheduledPlan(approved, position=core.position + 1)
+
+    # The confirmations of incoming validators end with the plan that they confirmed.
+    approvals = _restrict(core.approvals, state.validators)
+    return replace(state, core=replace(core, scheduled=scheduled, approvals=approvals))
+
+
+def _confirm_if_ready(state: ChainState) -> ChainState:
+    """Mark the scheduled plan as confirmed once all incoming validators have approved it (CHAIN-15)."""
+    core = state.core
+    if core.scheduled is None or is_confirmed(state) or list_unconfirmed(state):
+        return state
+
     # The next block makes the incoming validators recipients, if no earlier one did.
     first_base = core.height + 1 if state.incoming else 0
     return replace(state, core=replace(core, scheduled=replace(core.scheduled, first_base=first_base)))
@@ -181,6 +212,7 @@ def is_due(state: ChainState) -> bool:
     scheduled = state.core.scheduled
     if scheduled is None or scheduled.first_base is None:
         return False
+
     height = state.core.height + 1
     oldest = max(get_oldest_base(state.params.sync, height), height - MAX_WAITING_BLOCKS)
     return oldest >= scheduled.first_base
@@ -189,29 +221,38 @@ def is_due(state: ChainState) -> bool:
 def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> CoreState:
     """Return the core state with which the new configuration begins (CHAIN-18).
 
-    ``state`` is the one in which the round closes, and ``core`` the core state after this round.
+    Args:
+        state: The state in which the round closes. It still has the old configuration.
+        scheduled: The confirmed plan.
+        core: The core state after this round.
     """
     plan = scheduled.plan
     old = state.params
     new = plan.configuration.params
     validators = plan.configuration.validators
+
+    # A trainer's count of updates outlives its removal, because its privacy budget depends on it (PRIV-16).
     trainers = {key: entry for key, entry in core.trainers.items() if key not in plan.removed}
     removed = core.removed | {key: core.trainers[key].updates for key in plan.removed}
     for key in plan.admitted:
-        trainers.setdefault(key, TrainerEntry(core.height, by_genesis=False, updates=removed.pop(key, 0)))
+        entry = TrainerEntry(admitted_height=core.height, by_genesis=False, updates=removed.pop(key, 0))
+        trainers.setdefault(key, entry)
+
     # What was dropped as too old must not come back if the new params allow older updates.
     oldest_base = max(core.oldest_base, get_oldest_base(old.sync, core.height), scheduled.first_base or 0)
     if new.scoring != old.scoring:  # votes of the two configurations would mean different things
         oldest_base = core.height
+
     oldest_allowed = max(oldest_base, get_oldest_base(new.sync, core.height))
-    pending = {
-        update: replace(item, votes={key: vote for key, vote in item.votes.items() if key in validators})
-        for update, item in core.pending.items()
-        if item.header.trainer in trainers and item.header.base_height >= oldest_allowed
-    }
-    bounds = core.norm_bounds
-    if (new.aggregation, new.scoring.mode) != (old.aggregation, old.scoring.mode):
-        bounds = {**bounds, core.height: new.aggregation.norm_cap}
+    pending: dict[bytes, PendingUpdate] = {}
+    for update, item in core.pending.items():
+        if item.header.trainer in trainers and item.header.base_height >= oldest_allowed:
+            pending[update] = replace(item, votes=_restrict(item.votes, validators))
+
+    norm_bounds = core.norm_bounds
+    if new.aggregation != old.aggregation or new.scoring.mode != old.scoring.mode:
+        norm_bounds = {**norm_bounds, core.height: new.aggregation.norm_cap}
+
     return replace(
         core,
         trust=carry(new.trust, old.trust, core.trust, sorted(trainers), core.height),
@@ -220,12 +261,17 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
         names=core.names | name_added_nodes(state.genesis, core, plan),
         pending=pending,
         oldest_base=oldest_base,
-        norm_bounds=bounds,
-        recent_losses={key: losses for key, losses in core.recent_losses.items() if key in validators},
-        lowest_losses={key: loss for key, loss in core.lowest_losses.items() if key in validators},
+        norm_bounds=norm_bounds,
+        recent_losses=_restrict(core.recent_losses, validators),
+        lowest_losses=_restrict(core.lowest_losses, validators),
         absent=tuple(key for key in core.absent if key in validators),
-        forgotten={key: number for key, number in core.forgotten.items() if key in validators},
+        forgotten=_restrict(core.forgotten, validators),
         forgotten_before=get_agreed_height(state),
         approvals={},
         scheduled=None,
     )
+
+
+def _restrict(by_validator: Mapping[bytes, T], validators: Collection[bytes]) -> dict[bytes, T]:
+    """Return only the entries of these validators."""
+    return {key: value for key, value in by_validator.items() if key in validators}

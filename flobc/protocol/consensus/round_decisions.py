@@ -39,6 +39,7 @@ from flobc.protocol.blocks import (
     compute_unmasking_digest,
 )
 from flobc.protocol.chain_metric import combine_metric
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.cohorts import draw_cohort, needs_new_cohort
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.presence import update_statuses
@@ -62,11 +63,11 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import Selection, draw_next_sample
 from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.unmasking import can_open, leave_masked, start_unmasking
-from flobc.protocol.consensus.update_weights import clip, weigh
+from flobc.protocol.consensus.update_weights import clip, hold_back, weigh
 from flobc.protocol.context import Lazy
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.messages import Fault
+from flobc.protocol.messages import Fault, UpdateHeader
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.quorum import get_fault_tolerance
 from flobc.protocol.score_by_loss_or_accuracy import compute_tolerance
@@ -81,41 +82,59 @@ def close_if_due(state: ChainState) -> ChainState:
         return state
     if state.scoring is not None:
         return _end_scoring_if_due(state, state.scoring)
-    reason = "keys" if needs_new_cohort(state) else decide(state.params.sync, state.round_view)
-    if reason is None:
-        # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
-        is_stuck = state.core.step > 0 and state.round_view.decided_updates < state.params.sync.min_updates
-        if is_stuck and is_confirmed(state):
-            return _close_empty(state, Closing.RECONFIGURATION)
-        if _has_undrawn(state) and (is_stuck or _are_all_absent(state)):  # SYNC-19
-            return _close_empty(state, Closing.DEADLINE)
-        return state
-    closing = Closing[reason.upper()]
+
+    if needs_new_cohort(state):
+        return _end_open_phase(state, Closing.KEYS)
+    reason = decide(state.params.sync, state.round_view)
+    if reason is not None:
+        return _end_open_phase(state, Closing[reason.upper()])
+
+    # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
+    is_stuck = state.core.step > 0 and state.round_view.decided_updates < state.params.sync.min_updates
+    if is_stuck and is_confirmed(state):
+        return _close_empty(state, Closing.RECONFIGURATION)
+    if _has_undrawn(state) and (is_stuck or _are_all_absent(state)):  # SYNC-19
+        return _close_empty(state, Closing.DEADLINE)
+    return state
+
+
+def _end_open_phase(state: ChainState, closing: Closing) -> ChainState:
+    """Fix the round's updates. Then start the scoring phase, or close the round at once if it needs none."""
     body = _decide_updates(state)
     state = update_statuses(state, closing, body.decisions)
+
     if state.core.cohort is not None:
         scoring = start_unmasking(state, state.core.cohort, body, closing)
         return _end_scoring_if_due(replace(state, scoring=scoring), scoring)
-    mode = state.params.scoring.mode
-    if state.params.scoring.has_phase and any(item.reason is Reason.ACCEPTED for item in body.decisions):
+
+    has_accepted = any(decision.reason is Reason.ACCEPTED for decision in body.decisions)
+    if state.params.scoring.has_phase and has_accepted:
         return replace(state, scoring=start_scoring(state, body, closing))
+
     body = weigh(state, body)
-    return _close(state, closing, body if mode == "alone" else clip(state, body), {}, Backstop.NONE)
+    if state.params.scoring.mode != "alone":  # there, long updates were rejected instead (ROUND-7)
+        body = clip(state, body)
+    return _close(state, closing, body)
 
 
 def _end_scoring_if_due(state: ChainState, scoring: ScoringRound) -> ChainState:
-    if (masked := scoring.masked) is not None:
+    """Close the round if its last pass has ended, or if the sum of its masked updates cannot be opened."""
+    masked = scoring.masked
+    if masked is not None:
         if can_open(state, scoring, masked):
             return state
-        return _close(state, scoring.closing, leave_masked(state, scoring, masked), {}, Backstop.NONE)
+        return _close(state, scoring.closing, leave_masked(state, scoring, masked))
+
     state, is_final = end_pass_if_due(state, scoring)
-    if not is_final or (final := state.scoring) is None:
+    final = state.scoring
+    if not is_final or final is None:
         return state
     return _close(state, final.closing, final.body, find_evidence(state, final), final.current.backstop)
 
 
 def _close_empty(state: ChainState, closing: Closing) -> ChainState:
-    return _close(update_statuses(state, closing, ()), closing, EMPTY_BODY, {}, Backstop.NONE)
+    state = update_statuses(state, closing, decisions=())
+    return _close(state, closing, EMPTY_BODY)
 
 
 def _has_undrawn(state: ChainState) -> bool:
@@ -131,13 +150,13 @@ def _are_all_absent(state: ChainState) -> bool:
 
 def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int]:
     """Return the reason, the fault and the score of a decided update. Only its votes determine them (ROUND-10)."""
-    score = compute_lower_median([vote.score for vote in update.votes.values()])
     faults = [int(vote.fault) for vote in update.votes.values() if vote.fault is not Fault.NONE]
     if 2 * len(faults) > len(update.votes):
         return Reason.FAULT, Fault(compute_lower_median(faults)), -SCORE_ONE
-    if state.params.scoring.mode == "alone" and score < -compute_tolerance(
-        state.genesis, state.params.scoring, update.header
-    ):
+
+    params = state.params.scoring
+    score = compute_lower_median([vote.score for vote in update.votes.values()])
+    if params.mode == "alone" and score < -compute_tolerance(state.genesis, params, update.header):
         return Reason.LOW_SCORE, Fault.NONE, score
     return Reason.ACCEPTED, Fault.NONE, score
 
@@ -150,14 +169,14 @@ def _mark_copies(core: CoreState, decisions: list[Decision]) -> list[Decision]:
     an attacker could block an honest update at no cost, by copying its header without ever sending a payload.
     """
     owned = {known.payload_root for known in core.known.values() if known.accepted_height is not None}
-    marked = []
-    for item in decisions:
-        root = core.pending[item.update].header.payload_root
-        if item.reason is not Reason.ACCEPTED:
-            marked.append(item)
-            continue
-        marked.append(replace_fields(item, reason=Reason.DUPLICATE) if root in owned else item)
-        owned.add(root)
+
+    marked = list(decisions)
+    for index, decision in enumerate(decisions):
+        if decision.reason is Reason.ACCEPTED:
+            root = core.pending[decision.update].header.payload_root
+            if root in owned:
+                marked[index] = replace_fields(decision, reason=Reason.DUPLICATE)
+            owned.add(root)
     return marked
 
 
@@ -167,15 +186,16 @@ def _supersede(decisions: list[Decision]) -> list[Decision]:
     Mark the trainer's other accepted updates as superseded (ROUND-11).
     """
     newest: dict[bytes, tuple[int, int]] = {}
-    for item in decisions:
-        if item.reason is Reason.ACCEPTED:
-            newest[item.trainer] = max(newest.get(item.trainer, (-1, -1)), (item.base_height, item.k))
-    return [
-        replace_fields(item, reason=Reason.SUPERSEDED)
-        if item.reason is Reason.ACCEPTED and newest[item.trainer] != (item.base_height, item.k)
-        else item
-        for item in decisions
-    ]
+    for decision in decisions:
+        if decision.reason is Reason.ACCEPTED:
+            rank = (decision.base_height, decision.k)
+            newest[decision.trainer] = max(newest.get(decision.trainer, rank), rank)
+
+    marked = list(decisions)
+    for index, decision in enumerate(decisions):
+        if decision.reason is Reason.ACCEPTED and (decision.base_height, decision.k) != newest[decision.trainer]:
+            marked[index] = replace_fields(decision, reason=Reason.SUPERSEDED)
+    return marked
 
 
 def _decide_updates(state: ChainState) -> Body:
@@ -184,38 +204,47 @@ def _decide_updates(state: ChainState) -> Body:
     The weights are still 0, and the body has no evidence yet.
     """
     core = state.core
-    decided = [(update, item) for update, item in core.pending.items() if is_decided(state, item)]
+    decided = [update for update in core.pending.values() if is_decided(state, update)]
+    decided.sort(key=lambda update: (update.position, update.place))
+
     decisions = []
-    headers = []
     votes = []
     hashed: dict[tuple[int, ...], tuple[CountedVotes, bytes]] = {}
-    for update, item in sorted(decided, key=lambda pair: (pair[1].position, pair[1].place)):
-        header = item.header
-        staleness = core.height - item.header.base_height
-        reason, fault, score = _judge(state, item)
+    for update in decided:
         # Updates that were judged together have the same objects as their votes, and are hashed only once.
-        if (same := tuple(map(id, item.votes.values()))) not in hashed:
-            counted = CountedVotes(tuple(item.votes[key] for key in sorted(item.votes)))
-            hashed[same] = counted, compute_digest(counted)
-        counted, digest = hashed[same]
-        headers.append(header)
+        vote_ids = tuple(map(id, update.votes.values()))
+        if vote_ids not in hashed:
+            counted = CountedVotes(tuple(update.votes[key] for key in sorted(update.votes)))
+            hashed[vote_ids] = counted, compute_digest(counted)
+        counted, digest = hashed[vote_ids]
+
         votes.append(counted)
-        decisions.append(
-            Decision(
-                update=update,
-                trainer=header.trainer,
-                base_height=header.base_height,
-                k=header.k,
-                reason=reason,
-                fault=fault,
-                score=score,
-                staleness=staleness,
-                discount=compute_discount(state.params.sync, staleness),
-                weight=0,
-                votes=digest,
-            )
-        )
-    return Body(tuple(_supersede(_mark_copies(core, decisions))), tuple(headers), tuple(votes), ())
+        decisions.append(_build_decision(state, update, digest))
+
+    # Copies are marked first, so that a duplicate cannot supersede its trainer's own update.
+    decisions = _supersede(_mark_copies(core, decisions))
+    headers = tuple(update.header for update in decided)
+    return Body(tuple(decisions), headers, tuple(votes), evidence=())
+
+
+def _build_decision(state: ChainState, update: PendingUpdate, votes_digest: bytes) -> Decision:
+    header = update.header
+    staleness = state.core.height - header.base_height
+    reason, fault, score = _judge(state, update)
+
+    return Decision(
+        update=header.update_id,
+        trainer=header.trainer,
+        base_height=header.base_height,
+        k=header.k,
+        reason=reason,
+        fault=fault,
+        score=score,
+        staleness=staleness,
+        discount=compute_discount(state.params.sync, staleness),
+        weight=0,
+        votes=votes_digest,
+    )
 
 
 def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
@@ -227,16 +256,18 @@ def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
     """
     core = state.core
     params = state.params
+
     bound = core.norm_bounds[core.height]
     factor = params.aggregation.norm_factor_ppm
     norms = [
         header.norm
-        for item, header in zip(body.decisions, body.headers, strict=True)
-        if item.reason is Reason.ACCEPTED or item.fault is Fault.NORM_BOUND
+        for decision, header in zip(body.decisions, body.headers, strict=True)
+        if decision.reason is Reason.ACCEPTED or decision.fault is Fault.NORM_BOUND
     ]
     if norms and factor and params.scoring.mode == "alone":
         median = compute_lower_median(norms)
         bound = min(max(median * factor // PPM, bound // 2, 1), MAX_NORM)
+
     kept = {
         height: value
         for height, value in core.norm_bounds.items()
@@ -249,6 +280,7 @@ def _update_base_models(state: ChainState, trainers: Mapping[bytes, TrainerEntry
     """Return the models against which late updates can be scored after this round (ROUND-4)."""
     if state.params.scoring.mode != "alone":
         return {}
+
     oldest = find_oldest_open_base(state.params, trainers.values(), state.height + 1)
     models = state.core.base_models | {state.height: state.head.header.model}
     return {height: model for height, model in models.items() if height >= oldest}
@@ -270,15 +302,41 @@ def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[byte
 
 def _count_missed(state: ChainState, core: CoreState, decisions: Sequence[Decision]) -> dict[bytes, TrainerEntry]:
     """Return the trainers with the number of rounds in a row that each has missed (SYNC-18)."""
+    # The pending updates count, and not the decisions, because a round with too few updates closes without any.
+    in_time = {update.header.trainer for update in core.pending.values() if is_decided(state, update)}
+    scored = {decision.trainer for decision in decisions if decision.is_scored}
+    only_unscored = {decision.trainer for decision in decisions} - scored
+    present = in_time - only_unscored
+
     trainers = dict(core.trainers)
-    # With too few updates, a round closes without those that came in time.
-    present = {item.header.trainer for item in core.pending.values() if is_decided(state, item)}
-    present -= {item.trainer for item in decisions} - {item.trainer for item in decisions if item.is_scored}
-    for key in present.union(core.samples.get(core.height, trainers)):
+    drawn = core.samples.get(core.height, trainers)
+    for key in present.union(drawn):
         entry = trainers[key]
         missed = 0 if key in present else min(entry.missed + 1, state.params.sync.liveness_rounds)
         if missed != entry.missed:
             trainers[key] = replace_fields(entry, missed=missed)
+    return trainers
+
+
+def _update_trainers(state: ChainState, core: CoreState, body: Body) -> dict[bytes, TrainerEntry]:
+    """Return the trainers with what the round shows of each: a missed round, a scored update, an accepted update."""
+    height = core.height + 1
+    trainers = _count_missed(state, core, body.decisions)
+    is_assessed = bool(body.passes) or state.params.scoring.is_plugin
+
+    for decision, header in zip(body.decisions, body.headers, strict=True):
+        entry = trainers[decision.trainer]
+        if decision.is_scored:
+            scored_height = height if is_assessed else entry.last_scored_height
+            entry = replace_fields(entry, last_scored_height=scored_height, last_norm=header.norm)
+        if decision.reason is Reason.ACCEPTED:
+            entry = replace_fields(
+                entry,
+                last_accepted_height=height,
+                last_used_base=decision.base_height,
+                num_examples=header.num_examples,
+            )
+        trainers[decision.trainer] = entry
     return trainers
 
 
@@ -288,35 +346,21 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
     Decided and stale updates are removed, and the counters of the round start at 0 again.
     """
     height = core.height + 1
-    decisions = body.decisions
-    trainers = _count_missed(state, core, decisions)
-    is_assessed = body.passes or state.params.scoring.is_plugin
-    for item, header in zip(decisions, body.headers, strict=True):
-        if item.is_scored:
-            entry = trainers[item.trainer]
-            scored_height = height if is_assessed else entry.last_scored_height
-            trainers[item.trainer] = replace_fields(entry, last_scored_height=scored_height, last_norm=header.norm)
-        if item.reason is Reason.ACCEPTED:
-            trainers[item.trainer] = replace_fields(
-                trainers[item.trainer],
-                last_accepted_height=height,
-                last_used_base=item.base_height,
-                num_examples=header.num_examples,
-            )
-    decided = {item.update for item in decisions}
-    sync = state.params.sync
+    trainers = _update_trainers(state, core, body)
+
+    def is_still_open(header: UpdateHeader) -> bool:
+        is_newer_than_used = header.base_height > trainers[header.trainer].last_used_base  # ROUND-3
+        return is_newer_than_used and is_base_allowed(state.params.sync, header.base_height, height)
+
+    decided = {decision.update for decision in body.decisions}
+    pending = {key: item for key, item in core.pending.items() if key not in decided and is_still_open(item.header)}
+
     return replace(
         core,
         height=height,
         trainers=trainers,
-        pending={
-            update: item
-            for update, item in core.pending.items()
-            if update not in decided
-            and is_base_allowed(sync, item.header.base_height, height)
-            and item.header.base_height > trainers[item.header.trainer].last_used_base
-        },
-        known=_update_known(state, decisions),
+        pending=pending,
+        known=_update_known(state, body.decisions),
         norm_bounds=_update_norm_bounds(state, body),
         base_models=_update_base_models(state, trainers),
         reports={},
@@ -332,6 +376,11 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
     )
 
 
+def _combine_loss(state: ChainState) -> int | None:
+    reported = [report.loss for report in state.core.reports.values()]
+    return compute_lower_median(reported) if reported else None
+
+
 def _combine_metric(state: ChainState) -> int | None:
     reported = [report.metric for report in state.core.reports.values()]
     return combine_metric(state.genesis.metric, reported, get_fault_tolerance(len(state.validators)))
@@ -339,60 +388,103 @@ def _combine_metric(state: ChainState) -> int | None:
 
 def _hold_back_few(state: ChainState, body: Body) -> Body:
     """Return the body without a step if fewer than ``min_updates`` updates would make it (ROUND-19)."""
-    if sum(item.is_aggregated and item.clip > 0 for item in body.decisions) >= state.params.sync.min_updates:
+    contributing = sum(decision.is_aggregated and decision.clip > 0 for decision in body.decisions)
+    if contributing >= state.params.sync.min_updates:
         return body
-    unused = (
-        replace_fields(item, reason=Reason.TOO_FEW, weight=0) if item.is_aggregated else item for item in body.decisions
-    )
-    return replace(body, decisions=tuple(unused))
+    return hold_back(body, Reason.TOO_FEW)
 
 
 def _close(
-    state: ChainState, closing: Closing, body: Body, evidence: Mapping[int, int], backstop: Backstop
+    state: ChainState,
+    closing: Closing,
+    body: Body,
+    evidence: Mapping[int, int] | None = None,
+    backstop: Backstop = Backstop.NONE,
 ) -> ChainState:
+    """Close the round: compute the next core state, and the header that commits to it (ROUND-12).
+
+    Args:
+        state: The state at the closing record.
+        closing: Why the round closes.
+        body: The round's decisions with their weights.
+        evidence: What the scoring phase says about each update's trainer, by the position of the decision (JOINT-7).
+        backstop: The step that the scoring phase allows (JOINT-9).
+    """
     core = state.core
     body = _hold_back_few(state, body)
-    decisions = body.decisions
-    reports = [report for _, report in sorted(core.reports.items())]
-    loss = compute_lower_median([report.loss for report in reports]) if reports else None
-    next_core = _open_next_round(state, replace(core, trust=credit_round(state, body, evidence)), body)
-    if core.initial_loss is None:
-        next_core = replace(next_core, initial_loss=loss)
     judged = Lazy(lambda: tuple(describe_judged(state.params, body).values()))
-    if state.params.sync.scheme not in SCHEMES or core.scheme_state:
-        view = build_round_view(state, body.headers)
-        _, kept = ask_scheme(state.params.sync, replace(view, known={**view.known, "updates": judged}))
-        next_core = replace(next_core, scheme_state=kept)
-    scheduled = core.scheduled if closing is Closing.RECONFIGURATION or is_due(state) else None
-    if scheduled is not None:
-        next_core = carry_out(state, scheduled, next_core)
-    next_configuration = None if scheduled is None else scheduled.plan.configuration
+
+    trust = credit_round(state, body, evidence or {})
+    next_core = _open_next_round(state, replace(core, trust=trust), body)
+    if core.initial_loss is None:
+        next_core = replace(next_core, initial_loss=_combine_loss(state))
+    next_core = replace(next_core, scheme_state=_compute_scheme_state(state, body, judged))
+
+    next_configuration = None
+    if core.scheduled is not None and (closing is Closing.RECONFIGURATION or is_due(state)):
+        next_configuration = core.scheduled.plan.configuration
+        next_core = carry_out(state, core.scheduled, next_core)
+
+    # The plan comes first, because the next round's recipients, sample and cohort follow its members and params.
     in_force = next_configuration or state.configuration
+    draws_all = closing is Closing.DEADLINE and not body.decisions  # SYNC-19
+    seed = None if draws_all else core.log_digest
     next_core = update_recipients(state, next_core, in_force.validators)
-    seed = None if closing is Closing.DEADLINE and not decisions else core.log_digest  # SYNC-19
+    next_core = _draw_trainers(next_core, in_force, seed, judged)
+    next_core = draw_cohort(next_core, in_force, body)
+
+    template = _build_template(state, next_core, body, closing, backstop, next_configuration)
+    closed = ClosedRound(state.params, template, replace(body, evidence=core.evidence))
+    return replace(state, core=next_core, closed=closed, scoring=None, recovery={})
+
+
+def _compute_scheme_state(state: ChainState, body: Body, judged: Lazy) -> bytes:
+    """Return the state that a plug-in scheme keeps after it has seen the judged updates (SYNC-20)."""
+    if state.params.sync.scheme in SCHEMES and not state.core.scheme_state:
+        return b""
+
+    view = build_round_view(state, body.headers)
+    _, scheme_state = ask_scheme(state.params.sync, replace(view, known={**view.known, "updates": judged}))
+    return scheme_state
+
+
+def _draw_trainers(core: CoreState, configuration: Configuration, seed: bytes | None, judged: Lazy) -> CoreState:
+    """Return the core state of the next round with its sample of trainers (SYNC-17)."""
     selection = Selection(
-        in_force.params.sync.selection,
+        configuration.params.sync.selection,
         core.selection_state,
-        round=next_core.height + 1,
+        round=core.height + 1,
         updates=judged,
-        trainers=Lazy(describe_trainers, next_core.trust, next_core.trainers),
+        trainers=Lazy(describe_trainers, core.trust, core.trainers),
     )
-    samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed, selection)
-    next_core = draw_cohort(replace(next_core, samples=samples, selection_state=selection.state), in_force, body)
-    template = Header(
+    samples = draw_next_sample(configuration.params, core.trainers, core.samples, core.height, seed, selection)
+    return replace(core, samples=samples, selection_state=selection.state)
+
+
+def _build_template(
+    state: ChainState,
+    next_core: CoreState,
+    body: Body,
+    closing: Closing,
+    backstop: Backstop,
+    next_configuration: Configuration | None,
+) -> Header:
+    """Return the round's header without the fields that are unknown until validators have aggregated (ROUND-13)."""
+    core = state.core
+    return Header(
         chain=state.chain,
         height=core.height + 1,
         parent=state.head_digest,
         closing_position=core.position,
         log_digest=core.log_digest,
-        num_decisions=len(decisions),
+        num_decisions=len(body.decisions),
         decisions_root=NO_DIGEST,
         evidence_root=compute_evidence_root(core.evidence),
         state=compute_digest(next_core),
         model=NO_DIGEST,
         closing=closing,
         step=core.step,
-        loss=loss,
+        loss=_combine_loss(state),
         metric=_combine_metric(state),
         backstop=backstop,
         passes_root=compute_passes_root(body.passes),
@@ -402,5 +494,3 @@ def _close(
         configured_at=state.configured_at,
         next_configuration=next_configuration,
     )
-    closed = ClosedRound(state.params, template, replace(body, evidence=core.evidence))
-    return replace(state, core=next_core, closed=closed, scoring=None, recovery={})

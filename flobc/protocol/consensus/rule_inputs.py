@@ -16,32 +16,46 @@ from flobc.protocol.trust import TrustState
 
 
 def describe_updates(params: ChainParams, body: Body, *, is_scored: bool = True) -> list[Update]:
-    """Return an item for each decision. They have scores only if the round ``is_scored`` when the rule runs."""
-    is_scored = is_scored and params.scoring.mode != "none"
-    return [
-        Update(
-            trainer=item.trainer,
-            base_height=item.base_height,
-            score_ppm=item.score if is_scored or item.reason is Reason.FAULT else 0,
-            discount=item.discount,
+    """Return what a rule may know of each update in a round, in the order of the decisions.
+
+    Args:
+        params: The params of the round.
+        body: The round's decisions, with their update headers and votes.
+        is_scored: Whether the round already has its scores when the rule runs.
+    """
+    has_scores = is_scored and params.scoring.mode != "none"
+
+    updates = []
+    for index, (decision, header) in enumerate(zip(body.decisions, body.headers, strict=True)):
+        is_faulty = decision.reason is Reason.FAULT
+        scores = {vote.validator: vote.score for vote in body.votes[index].votes} if has_scores else None
+        update = Update(
+            trainer=decision.trainer,
+            base_height=decision.base_height,
+            score_ppm=decision.score if has_scores or is_faulty else 0,
+            discount=decision.discount,
             # The norm bound depends on other trainers' norms, so an update above it is only rejected.
-            fault=item.reason is Reason.FAULT and item.fault is not Fault.NORM_BOUND,
-            accepted=not item.is_rejected,
-            used=item.weight > 0 or item.is_held_back,
-            staleness=item.staleness,
+            fault=is_faulty and decision.fault is not Fault.NORM_BOUND,
+            accepted=not decision.is_rejected,
+            used=decision.weight > 0 or decision.is_held_back,
+            staleness=decision.staleness,
             examples=header.num_examples,
-            scores_ppm={vote.validator: vote.score for vote in body.votes[index].votes} if is_scored else None,
+            scores_ppm=scores,
             stated_loss=_read_loss(params, header),
         )
-        for index, (item, header) in enumerate(zip(body.decisions, body.headers, strict=True))
-    ]
+        updates.append(update)
+    return updates
 
 
 def describe_judged(params: ChainParams, body: Body) -> dict[int, Update]:
     """Return a closed round's updates by position, without the copies and superseded ones that no validator scored."""
-    pairs = enumerate(zip(body.decisions, describe_updates(params, body), strict=True))
+    updates = describe_updates(params, body)
     scores_all = params.scoring.mode == "alone"
-    return {index: update for index, (item, update) in pairs if scores_all or item.is_scored or item.is_rejected}
+    return {
+        index: updates[index]
+        for index, decision in enumerate(body.decisions)
+        if scores_all or decision.is_scored or decision.is_rejected
+    }
 
 
 def describe_arrival(params: ChainParams, height: int, header: UpdateHeader) -> Update:

@@ -18,7 +18,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
 from flobc.protocol.consensus.masked_steps import end_masked_round, is_masked_step_refused
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
-from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
+from flobc.protocol.consensus.update_weights import clip, hold_back, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest, replace_fields
 from flobc.protocol.joint_scoring import (
     MAX_EVIDENCE,
@@ -33,7 +33,7 @@ from flobc.protocol.joint_scoring import (
     is_finite,
     is_regression,
 )
-from flobc.protocol.messages import Assessment, Fault, Timeout
+from flobc.protocol.messages import Assessment, Fault, Measurement, Timeout
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.trust_policies import is_distrusted
 
@@ -45,79 +45,95 @@ UNMASKING_STEP = 2**32 - 2
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
+    # A distrusted trainer's update gets no weight. It is still scored, so that its trust can return (JOINT-2).
     entries = state.core.trust.entries
-    decisions = [
-        replace_fields(item, reason=Reason.LOW_TRUST)  # JOINT-2
-        if item.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[item.trainer])
-        else item
-        for item in clip(state, body).decisions
-    ]
+    decisions = list(clip(state, body).decisions)
+    for index, decision in enumerate(decisions):
+        if decision.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[decision.trainer]):
+            decisions[index] = replace_fields(decision, reason=Reason.LOW_TRUST)
+
     updates = weigh(state, set_decisions(body, decisions))
-    return ScoringRound(state.core.height + 1, state.params, closing, updates, *plan_pass(state, updates))
+    planned, first_pass = plan_pass(state, updates)
+    return ScoringRound(state.core.height + 1, state.params, closing, updates, body=planned, current=first_pass)
 
 
 def plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
     """Return the weighed body with the step that the backoff allows, and the pass that assesses it (JOINT-9)."""
     backoff = 0 if state.params.scoring.is_plugin else state.core.backoff
-    weights = tuple(item.weight for item in body.decisions)
+    weights = tuple(decision.weight for decision in body.decisions)
+
     if backoff > 1:
         # A half, an eighth, a 32nd. At a high learning rate, a quarter is often refused too, and passes are few.
         halvings = 2 * backoff - 3
         shortened = [
-            replace_fields(item, clip=item.clip >> halvings) if item.is_aggregated else item for item in body.decisions
+            replace_fields(decision, clip=decision.clip >> halvings) if decision.is_aggregated else decision
+            for decision in body.decisions
         ]
-        return set_decisions(body, shortened), ScoringPass(Backstop.SHORT_STEP, weights, {})
+        return set_decisions(body, shortened), ScoringPass(Backstop.SHORT_STEP, weights, measurements={})
+
     is_plain = backoff == 1 and state.params.optimizer.name != "none"
-    return body, ScoringPass(Backstop.PLAIN_STEP if is_plain else Backstop.NONE, weights, {})
+    backstop = Backstop.PLAIN_STEP if is_plain else Backstop.NONE
+    return body, ScoringPass(backstop, weights, measurements={})
 
 
 def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
     """Count a validator's measurement for the current pass (JOINT-4).
 
-    **Raises** RemoteProtocolError if it belongs to another pass, if it is not what the pass asks for, or if the
-    validator is muted or has already assessed this pass.
+    Raises:
+        RemoteProtocolError: It belongs to another pass or is not what the pass asks for, or the validator is muted or
+            has already assessed this pass.
     """
     scoring = state.scoring
-    key = assessment.validator
-    measured = assessment.measurement
     if scoring is not None and scoring.masked is not None:
         raise RemoteProtocolError("MASK-11", "an assessment of an open sum", "one before the seeds are known")
     if scoring is None or (assessment.height, assessment.number) != (scoring.height, scoring.number):
         running = "none" if scoring is None else f"height {scoring.height}, pass {scoring.number}"
         actual = f"height {assessment.height}, pass {assessment.number}"
         raise RemoteProtocolError("JOINT-5", f"the current pass ({running})", actual)
-    if key in scoring.current.measurements or key in state.core.muted:
+
+    current = scoring.current
+    if assessment.validator in current.measurements or assessment.validator in state.core.muted:
         raise RemoteProtocolError("JOINT-4", "one assessment per pass, from an unconvicted validator", "another")
-    count = len(scoring.body.scored)
-    counts = (len(measured.scores), len(measured.novelties))
-    if counts != (count, count):
-        raise RemoteProtocolError("JOINT-4", f"{count} scores and as many novelties", str(counts))
-    limit = state.params.scoring.max_score
-    if max(map(abs, measured.scores + measured.novelties), default=0) > limit:
-        raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{limit}", "a larger one")
-    if not all(map(is_finite, (measured.parent, measured.model, measured.constant))):
+    _validate_measurement(assessment.measurement, len(scoring.body.scored), state.params.scoring.max_score)
+
+    measurements = {**current.measurements, assessment.validator: assessment.measurement}
+    current = replace(current, measurements=dict(sorted(measurements.items())))
+    return replace(state, scoring=replace(scoring, current=current))
+
+
+def _validate_measurement(measurement: Measurement, num_scored: int, max_score: int) -> None:
+    """Check that a measurement has finite losses, and a score and a novelty within the range for each update."""
+    counts = (len(measurement.scores), len(measurement.novelties))
+    if counts != (num_scored, num_scored):
+        raise RemoteProtocolError("JOINT-4", f"{num_scored} scores and as many novelties", str(counts))
+    if max(map(abs, measurement.scores + measurement.novelties), default=0) > max_score:
+        raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{max_score}", "a larger one")
+    if not all(map(is_finite, (measurement.parent, measurement.model, measurement.constant))):
         raise RemoteProtocolError("JOINT-4", "finite losses", "one that is not finite")
-    measurements = dict(sorted({**scoring.current.measurements, key: measured}.items()))
-    return replace(state, scoring=replace(scoring, current=replace(scoring.current, measurements=measurements)))
 
 
 def get_timer_step(state: ChainState, scoring: ScoringRound) -> int | None:
     """Return the step that Timeouts for the current pass name, or None if no timer runs yet (JOINT-5)."""
     if scoring.masked is not None:
         return UNMASKING_STEP
-    return state.core.step + 1 + scoring.number if len(scoring.current.measurements) >= state.quorum else None
+    if len(scoring.current.measurements) < state.quorum:
+        return None
+    return state.core.step + 1 + scoring.number
 
 
 def apply_scoring_timeout(state: ChainState, scoring: ScoringRound, timeout: Timeout) -> ChainState:
     """Count a validator that no longer waits for the missing assessments (JOINT-5).
 
-    **Raises** RemoteProtocolError unless this is the validator's first timeout for a pass that a quorum has assessed.
+    Raises:
+        RemoteProtocolError: The timeout is not for the current pass, no quorum has assessed this pass, or the validator
+            is muted or has been counted before.
     """
     if (timeout.height, timeout.step) != (scoring.height, get_timer_step(state, scoring)):
         actual = f"height {timeout.height}, step {timeout.step}"
         raise RemoteProtocolError("JOINT-5", "the step of a pass that a quorum has assessed", actual)
     if timeout.validator in scoring.timeouts or timeout.validator in state.core.muted:
         raise RemoteProtocolError("JOINT-5", "one timeout per pass, from an unconvicted validator", "another")
+
     return replace(state, scoring=replace(scoring, timeouts=(*scoring.timeouts, timeout.validator)))
 
 
@@ -132,9 +148,11 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
     is_awaited = len(scoring.timeouts) < state.quorum and any(key not in core.absent for key in missing)
     if len(assessed) < state.quorum or is_awaited:
         return state, False
+
     state = replace(state, core=replace(core, absent=missing))
     if not state.params.scoring.is_plugin:
         return _end_pass(state, scoring)
+
     # JOINT-11. The model follows from the scores, so no validator has measured it, and the block states no pass.
     body = _record_scores(state, replace(scoring.body, passes=(scoring.current,)))
     return replace(state, scoring=replace(scoring, body=replace(body, passes=()))), True
@@ -145,41 +163,43 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     done = scoring.current
     passes = (*scoring.body.passes, done)
     recent = extend_losses(state.core.recent_losses, done.measurements)
+    is_masked = state.core.cohort is not None
+
     is_refused = _is_refused(state, done, recent)
-    if state.core.cohort is not None:
+    if is_masked:
         is_refused = is_masked_step_refused(state, done, recent, is_regression=is_refused)
+
+    # The backoff grows even after the last pass, because the next round starts from it.
     if is_refused and state.core.backoff < MAX_PASSES:
-        shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
-        state = _set_backoff(state, max(state.core.backoff + 1, shortest))
+        first_backoff = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
+        state = _set_backoff(state, max(state.core.backoff + 1, first_backoff))
         if len(passes) < MAX_PASSES:
-            planned, following = plan_pass(state, replace(scoring.updates, passes=passes))
-            return replace(state, scoring=replace(scoring, body=planned, current=following, timeouts=())), False
+            planned, next_pass = plan_pass(state, replace(scoring.updates, passes=passes))
+            return replace(state, scoring=replace(scoring, body=planned, current=next_pass, timeouts=())), False
+
     body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
-        unused = [
-            replace_fields(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item
-            for item in body.decisions
-        ]
-        body = set_decisions(body, unused)
+        body = hold_back(body, Reason.BACKSTOP)
         done = replace(done, backstop=Backstop.NO_STEP)
     elif not has_risen(state.params.scoring, done.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
+
+    core = end_masked_round(state.core, done) if is_masked else state.core
     final = replace(scoring, body=body, current=done)
-    core = end_masked_round(state.core, done) if state.core.cohort is not None else state.core
     return replace(state, core=replace(core, recent_losses=recent), scoring=final), True
 
 
 def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:
     """Return whether validators object to the model of a pass that has ended (JOINT-8)."""
     params = state.params.scoring
+    doubted = count_doubted(len(state.validators))
+
     # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
     has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
-    if has_momentum and has_risen(params, done.measurements, count_doubted(len(state.validators)), MOMENTUM_MARGINS):
+    if has_momentum and has_risen(params, done.measurements, doubted, margins=MOMENTUM_MARGINS):
         return True
-    has_statistics = state.genesis.model.has_statistics
-    return is_regression(
-        params, recent, done.measurements, count_doubted(len(state.validators)), has_statistics=has_statistics
-    )
+
+    return is_regression(params, recent, done.measurements, doubted, has_statistics=state.genesis.model.has_statistics)
 
 
 def _set_backoff(state: ChainState, backoff: int) -> ChainState:
@@ -189,31 +209,37 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
 def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     """Return the sum of the evidence in a finished round's passes, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
-    if not (indices := updates.scored):
+    indices = updates.scored
+    if not indices:
         return {}
     if state.params.scoring.is_plugin:
         return {index: max(-MAX_EVIDENCE, min(scoring.body.decisions[index].score, MAX_EVIDENCE)) for index in indices}
+
     decisions = [updates.decisions[index] for index in indices]
     norms = [updates.headers[index].norm for index in indices]
-    lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
-    trainers = {item.trainer for item in decisions}
+    lengths = [norm * decision.discount * decision.clip for norm, decision in zip(norms, decisions, strict=True)]
+
+    trainers = {decision.trainer for decision in decisions}
     established = select_established(state, trainers)
-    # A refused step shows best who overshoots, and the short step after it hides them.
-    by_pass = [
-        compute_evidence(
-            [own.scores for own in done.measurements.values()],
+    active = select_established(state, trainers.union(get_active_trainers(state)))
+
+    # All passes count. A refused step shows best which updates overshoot, and the short step after it hides them.
+    totals = dict.fromkeys(indices, 0)
+    for done in scoring.body.passes:
+        evidence = compute_evidence(
+            [measurement.scores for measurement in done.measurements.values()],
             lengths=lengths,
-            weights=[item.weight for item in decisions],
-            trust=[state.core.trust.entries[item.trainer].trust for item in decisions],
-            is_established=[item.trainer in established for item in decisions],
-            active=len(select_established(state, trainers.union(get_active_trainers(state)))),
+            weights=[decision.weight for decision in decisions],
+            trust=[state.core.trust.entries[decision.trainer].trust for decision in decisions],
+            is_established=[decision.trainer in established for decision in decisions],
+            active=len(active),
             doubted=count_doubted(len(state.validators)),
-            progress=[compute_progress(own) for own in done.measurements.values()],
+            progress=[compute_progress(measurement) for measurement in done.measurements.values()],
             lone_validator=state.params.scoring.lone_validator_ppm,
         )
-        for done in scoring.body.passes
-    ]
-    return {index: sum(evidence) for index, *evidence in zip(indices, *by_pass, strict=True)}
+        for index, value in zip(indices, evidence, strict=True):
+            totals[index] += value
+    return totals
 
 
 def _record_scores(state: ChainState, body: Body) -> Body:
@@ -221,14 +247,21 @@ def _record_scores(state: ChainState, body: Body) -> Body:
     measurements = body.passes[-1].measurements
     decisions = list(body.decisions)
     votes = list(body.votes)
+    # Counted from the highest score: a plug-in's scores have their lower median, and joint scores skip the doubted.
     rank = len(measurements) // 2 if state.params.scoring.is_plugin else count_doubted(len(state.validators))
+
     for place, index in enumerate(body.scored):
-        arrivals = {vote.validator: vote.elapsed_ms for vote in body.votes[index].votes}
-        usual_ms = compute_lower_median(list(arrivals.values()))
-        scores = {key: measured.scores[place] for key, measured in measurements.items()}
-        votes[index] = CountedVotes(
-            tuple(CountedVote(key, score, Fault.NONE, arrivals.get(key, usual_ms)) for key, score in scores.items())
-        )
+        scores = {key: measurement.scores[place] for key, measurement in measurements.items()}
+        votes[index] = _build_scored_votes(scores, body.votes[index])
         score = sorted(scores.values(), reverse=True)[rank]
         decisions[index] = replace_fields(decisions[index], score=score, votes=compute_digest(votes[index]))
+
     return replace(body, decisions=tuple(decisions), votes=tuple(votes))
+
+
+def _build_scored_votes(scores: dict[bytes, int], earlier: CountedVotes) -> CountedVotes:
+    """Return a vote for each validator's score. It has the time of its ``earlier`` vote, or else the median time."""
+    arrivals_ms = {vote.validator: vote.elapsed_ms for vote in earlier.votes}
+    usual_ms = compute_lower_median(list(arrivals_ms.values()))
+    votes = [CountedVote(key, score, Fault.NONE, arrivals_ms.get(key, usual_ms)) for key, score in scores.items()]
+    return CountedVotes(tuple(votes))

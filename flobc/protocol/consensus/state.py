@@ -166,36 +166,50 @@ class ScheduledPlan:
 class CoreState:
     """The part of the state to which block headers commit (CHAIN-10).
 
-    ``height`` is the height of the last *closed* round, so the open round makes block ``height + 1``. ``norm_bounds``
-    maps a base height to the largest norm (in 2^-24) that an update from that base may have. ``initial_loss`` is the
-    validators' median loss of the untrained model. Scores are measured relative to it (ROUND-6). ``reading_keys``
-    contains the keys that each validator announced, oldest first. ``forgets`` contains each member's request to forget
-    updates, and ``forgotten`` the number of the newest request that each validator has carried out. ``grants`` contains
-    each validator's newest approval for an auditor. ``samples`` has the trainers that may train from each base height,
-    if the params draw only some of them (SYNC-17). ``grace_timeouts`` are the validators that no longer wait for the
-    answers of overdue trainers (SYNC-25). ``base_models`` has the earlier models from which an update can still come,
-    by height, if updates are scored alone (ROUND-4).
-    ``scheme_state`` and ``selection_state`` belong to plug-ins (CHAIN-49). ``names`` has the name of each node that
-    came after the genesis, also after it has left (CHAIN-52).
-
-    Joint scoring keeps these fields from round to round:
-
-    - ``recent_losses``: each validator's losses of the last parents, oldest first, as bits of binary32 (JOINT-8).
-    - ``backoff``: how far the next step is shortened (JOINT-9).
-    - ``absent``: the validators for which no pass waits (JOINT-5).
-    - ``previous_model``: the model from which the last closed round started (JOINT-3).
-
-    With secure aggregation, ``masking_keys`` has each member's newest key, and ``cohort`` is that of the last closed
-    round's block (MASK-3). ``lowest_losses`` has each validator's lowest loss of a parent (MASK-14). On other
-    chains, ``cohort`` is None.
-
-    The other fields serve reconfiguration:
-
-    - ``approvals``, ``scheduled``: each validator's newest approval, and the plan that a quorum approves.
-    - ``recipients``: the validators that can read updates, by the base height from which on they can (PRIV-6).
-    - ``oldest_base``: no update from a lower base is decided, whatever the params allow.
-    - ``removed``: the trainers that a plan removed, each with the number of its updates (PRIV-16).
-    - ``forgotten_before``: the base height below which earlier validators had all updates forgotten (PRIV-9).
+    Attributes:
+        height: The height of the last *closed* round. The open round makes block ``height + 1``.
+        position: How many valid records the log has.
+        log_digest: The running digest over these records (CHAIN-11).
+        trust: The trust of all trainers.
+        trainers: All else that the chain knows of each admitted trainer.
+        pending: The updates that the log has listed and no block has decided, by id.
+        known: The update headers within the staleness window, by identity (ROUND-2).
+        norm_bounds: The largest norm of an update, in 2^-24, by its base height (ROUND-7).
+        base_models: The earlier models from which an update can still come, by height, if updates are scored alone
+            (ROUND-4).
+        initial_loss: The validators' median loss of the untrained model. Scores are relative to it (ROUND-6).
+        reports: Each validator's report on the model from which the open round starts.
+        timeouts: The validators whose timer for the current step has expired (ROUND-17).
+        step: How many timers of the open round have expired for a quorum.
+        decided_at_step: How many updates were decided when this step began.
+        finished_at_step: How many awaited trainers had a decided update when this step began.
+        joins: How many trainers have joined in the open round.
+        invitations: How often each invitation was used, by its key.
+        muted: The validators that were convicted of equivocation (CHAIN-12).
+        evidence: The evidence for the open round's block.
+        convicted: The trainers that were convicted in the open round.
+        reading_keys: The keys that each validator announced, oldest first (PRIV-6).
+        forgets: Each member's newest request to forget updates (PRIV-9).
+        forgotten: The number of the newest request that each validator has carried out (PRIV-10).
+        grants: Each validator's newest approval for an auditor (PRIV-11).
+        recent_losses: Each validator's losses of the last parents, oldest first, as bits of binary32 (JOINT-8).
+        backoff: How far the next step is shortened (JOINT-9).
+        absent: The validators for which no pass waits (JOINT-5).
+        previous_model: The model from which the last closed round started (JOINT-3).
+        approvals: Each validator's newest approval of a plan (CHAIN-14).
+        scheduled: The plan that a quorum approves.
+        recipients: The validators that can read updates, by the first base height for which they can (PRIV-6).
+        oldest_base: No update from a lower base is decided, whatever the params allow (CHAIN-18).
+        removed: The trainers that a plan removed, each with the number of its updates (PRIV-16).
+        forgotten_before: The base height below which earlier validators had all updates forgotten (PRIV-9).
+        samples: The trainers that may train from each base height, if the params draw only some of them (SYNC-17).
+        grace_timeouts: The validators that no longer wait for the answers of overdue trainers (SYNC-25).
+        masking_keys: Each member's newest key for secure aggregation (MASK-2).
+        cohort: The cohort of the last closed round's block (MASK-3), or None without secure aggregation.
+        lowest_losses: With secure aggregation, each validator's lowest loss of a parent (MASK-14).
+        scheme_state: The state of a plug-in scheme (CHAIN-49).
+        selection_state: The state of a plug-in selection (CHAIN-49).
+        names: The name of each node that came after the genesis, also after it has left (CHAIN-52).
     """
 
     height: U64
@@ -246,8 +260,14 @@ class CoreState:
 class MaskedList:
     """The masked updates whose sum a round is about to open (MASK-8..MASK-11).
 
-    ``headers`` are in ascending order of trainer, and ``divisor`` is the D of MASK-8. ``shares`` has the items of each
-    validator's SeedShares, in the order of the log. ``has_false_seeds`` is set if they did not remove the masks.
+    Attributes:
+        cohort: The members whose keys masked the updates.
+        headers: The listed updates, in ascending order of trainer.
+        digest: The name of this list in endorsements and shares.
+        divisor: The number by which the sum is divided, the D of MASK-8.
+        endorsers: The validators that have endorsed the list.
+        shares: The items of each validator's SeedShares, in the order of the log.
+        has_false_seeds: Whether the seeds from these shares failed to remove the masks.
     """
 
     cohort: Cohort
@@ -263,9 +283,15 @@ class MaskedList:
 class ScoringRound:
     """A round whose updates are fixed, and whose decisions still depend on the validators' assessments (JOINT-1).
 
-    ``updates`` is the body with the weights and clips of a full step. ``body`` is the block's body as the ``current``
-    pass assumes it, with the passes that have ended. ``timeouts`` are the validators that no longer wait for missing
-    assessments. While ``masked`` is set, the sum of the updates is not open, and the first pass has not begun.
+    Attributes:
+        height: The height of the block that the round makes.
+        params: The params under which the round runs.
+        closing: Why the round took no more updates.
+        updates: The body with the weights and clips of a full step.
+        body: The block's body as the current pass assumes it, with the passes that have ended.
+        current: The pass that validators are assessing.
+        timeouts: The validators that no longer wait for missing assessments.
+        masked: While this is set, the sum of the updates is not open, and the first pass has not begun.
     """
 
     height: int
@@ -306,10 +332,14 @@ class Proposal:
 class ClosedRound:
     """A round whose outcome is fixed and which waits for its certificate (ROUND-12..ROUND-16).
 
-    ``template`` and ``body`` are the next block without the parts that are unknown until validators have aggregated:
-    the fields of a ``RoundResult``, and the root of the decisions, which contain the shares. ``readys`` maps each
-    validator to the block that it computed. ``locked`` is the first block on which a quorum agreed. ``params``
-    are those under which the round is aggregated.
+    Attributes:
+        params: The params under which the round is aggregated.
+        template: The next header without the parts that are unknown until validators have aggregated: the fields of a
+            ``RoundResult``, and the root of the decisions, which contain the shares.
+        body: The next body, without shares and treatments.
+        readys: The block that each validator has computed.
+        locked: The first block on which a quorum agreed.
+        seals: Each validator's seal on the locked header.
     """
 
     params: ChainParams
@@ -327,23 +357,26 @@ class ClosedRound:
     def build_proposal(self, result: RoundResult) -> Proposal:
         """Return the complete header and body for this result.
 
-        **Raises** RemoteProtocolError unless the result has one share and one treatment for each aggregated update.
+        Raises:
+            RemoteProtocolError: The result does not have one share and one treatment for each aggregated update.
         """
         for proposal in self.readys.values():
             if proposal.result == result:
                 return proposal  # this saves hashing all decisions again
+
         decisions = list(self.body.decisions)
         indices = [index for index, item in enumerate(decisions) if item.is_aggregated]
         if not len(indices) == len(result.shares) == len(result.treatments):
             actual = f"{len(result.shares)} shares and {len(result.treatments)} treatments"
             raise RemoteProtocolError("ROUND-13", f"a share and a treatment for each of {len(indices)} updates", actual)
+
         for index, share, treatment in zip(indices, result.shares, result.treatments, strict=True):
             decisions[index] = replace_fields(decisions[index], share=share, treatment=treatment)
         body = replace(self.body, decisions=tuple(decisions))
-        root = compute_decisions_root(body.decisions)
+
         header = replace(
             self.template,
-            decisions_root=root,
+            decisions_root=compute_decisions_root(body.decisions),
             model=result.model,
             rule=result.rule,
             optimizer=result.optimizer,
@@ -364,6 +397,7 @@ def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
         model_step=None,
         rule_state=(),
     )
+
     decisions = tuple(replace_fields(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
     return ClosedRound(params, template, replace(block.body, decisions=decisions))
 
@@ -372,9 +406,17 @@ def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
 class ChainState:
     """The state of a chain: its newest certified block, its core state, and the round that is being finished.
 
-    At most one of ``scoring`` and ``closed`` is set. ``configuration`` certifies the block after ``head``. ``recovery``
-    has the pieces of locked rounds that are still incomplete, by sender (CHAIN-21). A trainer service has only its own
-    part of ``core``, and ``unseen_trainers`` counts the trainers that it lacks (CHAIN-47).
+    Attributes:
+        genesis: The chain's block 0.
+        chain: The chain id, which is the digest of the genesis.
+        head: The newest certified block.
+        core: What headers commit to. A trainer service has only its own part of it (CHAIN-47).
+        configuration: The validators and params that certify the block after ``head``.
+        reconfigurations: The certified headers that prove this configuration, oldest first.
+        closed: The round that waits for its certificate, if there is one.
+        scoring: The round that validators are assessing. At most one of ``scoring`` and ``closed`` is set.
+        recovery: The pieces of locked rounds that are still incomplete, by sender (CHAIN-21).
+        unseen_trainers: How many trainers a trainer service's part of ``core`` lacks.
     """
 
     genesis: Genesis
@@ -464,8 +506,9 @@ class ChainState:
 
 def build_round_view(state: ChainState, decided: Sequence[UpdateHeader]) -> RoundView:
     """Return the input of the sync policy if exactly these updates are decided."""
-    last = state.head.body if state.closed is None else state.closed.body
+    last_body = state.head.body if state.closed is None else state.closed.body
     trainers = {header.trainer for header in decided}
+
     return RoundView(
         active=_get_awaited_trainers(state, trainers),
         decided_trainers=tuple(sorted(trainers)),
@@ -473,7 +516,7 @@ def build_round_view(state: ChainState, decided: Sequence[UpdateHeader]) -> Roun
         step=state.core.step,
         decided_at_step=state.core.decided_at_step,
         finished_at_step=state.core.finished_at_step,
-        arrivals_ms=last.arrivals_ms if get_scheme(state.params.sync).reads_arrivals else (),
+        arrivals_ms=last_body.arrivals_ms if get_scheme(state.params.sync).reads_arrivals else (),
         known={
             "round": state.core.height + 1,
             "updates": Lazy(describe_arrivals, state.params, state.core.height, decided),
@@ -498,22 +541,25 @@ def get_active_trainers(state: ChainState) -> tuple[bytes, ...]:
     accepted one, because a trainer whose updates always came too late could never regain its trust.
 
     If only some trainers take part in each round, these are the available ones in the round's sample (SYNC-18).
-
-    This function runs after every record. It uses only one loop, so that it is fast.
     """
     height = state.core.height
     if height in state.core.samples:
         trainers = state.core.trainers
         return tuple(key for key in state.core.samples[height] if is_available(state.params, trainers[key]))
-    before = height - state.params.sync.liveness_rounds
+
+    expired = height - state.params.sync.liveness_rounds
     by_invitation = state.params.admission.mode == "invite"
-    active = [
-        trainer
-        for trainer, entry in state.core.trainers.items()
-        if (entry.last_accepted_height is not None and entry.last_accepted_height > before)
-        or (entry.last_scored_height is not None and entry.last_scored_height > before)
-        or ((entry.by_genesis or (by_invitation and entry.admitted_height < height)) and entry.admitted_height > before)
-    ]
+
+    # This runs after every record, so it makes no call for each trainer.
+    active = []
+    for trainer, entry in state.core.trainers.items():
+        was_accepted = entry.last_accepted_height is not None and entry.last_accepted_height > expired
+        if was_accepted or (entry.last_scored_height is not None and entry.last_scored_height > expired):
+            active.append(trainer)
+        elif entry.admitted_height > expired:
+            is_expected = entry.by_genesis or (by_invitation and entry.admitted_height < height)
+            if is_expected:
+                active.append(trainer)
     return tuple(sorted(active))
 
 
@@ -524,14 +570,19 @@ def _get_awaited_trainers(state: ChainState, decided: set[bytes]) -> tuple[bytes
     """
     trainers = state.core.trainers
     expected = get_active_trainers(state)
-    if (cohort := state.core.cohort) is not None:  # MASK-3
+    cohort = state.core.cohort
+
+    if cohort is not None:
+        # A trainer that has announced a new key can no longer mask with the cohort's (MASK-3).
         keys = state.core.masking_keys
         members = cohort.trainers.items()
         expected = tuple(key for key, own in members if key in decided or own.masking_key == keys[key].key)
     elif state.core.height not in state.core.samples:
         # Under bsp, a slow trainer could never become active again if no round waited for its first update.
         returned = [key for key, entry in trainers.items() if entry.returns and is_available(state.params, entry)]
-        expected = tuple(sorted({*expected, *returned})) if returned else expected
+        if returned:
+            expected = tuple(sorted({*expected, *returned}))
+
     return tuple([key for key in expected if key in decided or trainers[key].status not in _ABSENT])
 
 
@@ -560,11 +611,13 @@ def is_decided(state: ChainState, update: PendingUpdate) -> bool:
 def build_initial_state(genesis: Genesis) -> ChainState:
     """Return the state before the first record. Block 0 stands for the genesis itself (CHAIN-1).
 
-    **Raises** UsageError if no chain can run with this genesis.
+    Raises:
+        UsageError: No chain can run with this genesis.
     """
     validate_genesis(genesis)
     chain = get_chain_id(genesis)
-    trainers = {trainer: TrainerEntry(0, by_genesis=True) for trainer in genesis.trainers}
+
+    trainers = {trainer: TrainerEntry(admitted_height=0, by_genesis=True) for trainer in genesis.trainers}
     core = CoreState(
         height=0,
         position=0,
@@ -573,9 +626,10 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         trainers=trainers,
         norm_bounds={0: genesis.params.aggregation.norm_cap},
         recipients={0: genesis.validators},
-        samples=draw_next_sample(genesis.params, trainers, {}, 0, chain),
+        samples=draw_next_sample(genesis.params, trainers, samples={}, base=0, seed=chain),
         cohort=build_first_cohort(genesis.model) if get_protection(genesis.params) is MASKED else None,
     )
+
     header = Header(
         chain=chain,
         height=0,
@@ -593,7 +647,8 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         metric=None,
         validators=genesis.validators,
     )
-    return ChainState(genesis, chain, Block(header, (), EMPTY_BODY), core, get_first_configuration(genesis))
+    head = Block(header, certificate=(), body=EMPTY_BODY)
+    return ChainState(genesis, chain, head, core, get_first_configuration(genesis))
 
 
 def build_closed_state(
@@ -603,11 +658,20 @@ def build_closed_state(
 
     The caller has checked that quorums signed both headers and all reconfigurations in ``known``.
 
-    **Raises** VerificationError if ``parent``, the body or ``core`` is not the one that the block's header names.
+    Args:
+        genesis: The genesis of the block's chain.
+        known: The chain's reconfigurations, at least those before the block.
+        parent: The header before the block. For block 1, the genesis is used instead.
+        block: The block with its body. It needs no certificate.
+        core: The core state to which the block's header commits.
+
+    Raises:
+        VerificationError: ``parent``, the body or ``core`` is not the one that the block's header names.
     """
     initial = build_initial_state(genesis)
     header = block.header
     head = Block(parent.header, parent.certificate, EMPTY_BODY) if header.height > 1 else initial.head
+
     if (head.height + 1, compute_header_digest(head.header)) != (header.height, header.parent):
         raise VerificationError(header.height, "CHAIN-8", "the block does not follow the header before it")
     defect = find_body_defect(header, block.body)
@@ -615,6 +679,7 @@ def build_closed_state(
         raise VerificationError(header.height, *defect)
     if compute_digest(core) != header.state:
         raise VerificationError(header.height, "CHAIN-20", "the state in the checkpoint is not the one in the header")
+
     _, configuration = find_configuration(genesis, known, header.height)
     return replace(
         initial,
@@ -634,7 +699,8 @@ def compute_state_digest(data: bytes) -> bytes:
 def decode_state(data: bytes, digest: bytes) -> CoreState:
     """Return the core state encoded in ``data``.
 
-    **Raises** RemoteProtocolError if ``data`` does not have this digest.
+    Raises:
+        RemoteProtocolError: ``data`` does not have this digest.
     """
     actual = compute_state_digest(data)
     if actual != digest:

@@ -76,6 +76,11 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.sync_schemes import advance_step
 
+MAX_RECORD_BYTES = 256 * 1024
+"""Longest log record (WIRE-11). A full batch of votes with all its headers takes about half of it."""
+
+_RECOVERY_PIECE = get_record_type(RecoveryPiece)
+
 
 def _get_closed(state: ChainState, height: int) -> ClosedRound:
     if state.closed is None or state.closed.height != height:
@@ -89,15 +94,13 @@ def apply_ready(state: ChainState, ready: Ready) -> ChainState:
 
     A quorum of equal results locks the header (ROUND-13, ROUND-14).
 
-    **Raises** RemoteProtocolError if one of these holds:
-
-    - The height is not the height of the closed round.
-    - The header does not follow from the log and this result.
-    - The header is already locked.
-    - The validator has already sent the same result.
+    Raises:
+        RemoteProtocolError: The height is not that of the closed round, the header does not follow from the log and
+            this result, a header is already locked, or the validator has already sent the same result.
     """
     closed = _get_closed(state, ready.height)
     proposal = closed.build_proposal(ready.result)
+
     if compute_header_digest(proposal.header) != ready.header:
         raise RemoteProtocolError(
             "ROUND-13", "the header that the log and this result determine", ready.header.hex()[:12]
@@ -106,6 +109,7 @@ def apply_ready(state: ChainState, ready: Ready) -> ChainState:
         raise RemoteProtocolError("ROUND-14", "a header not yet locked", "a locked one")
     if closed.readys.get(ready.validator) == proposal:
         raise RemoteProtocolError("ROUND-13", "a new result", "the same ready again")
+
     readys = {**closed.readys, ready.validator: proposal}
     agreeing = sum(item.header == proposal.header for item in readys.values())
     locked = proposal if agreeing >= state.quorum else None
@@ -115,8 +119,9 @@ def apply_ready(state: ChainState, ready: Ready) -> ChainState:
 def apply_seal(state: ChainState, seal: Seal) -> ChainState:
     """Count a seal on the locked header. A quorum of seals certifies the block (ROUND-15, ROUND-16).
 
-    **Raises** RemoteProtocolError if the seal has another height, if it signs another header than the locked one, or if
-    the validator has already sealed this block.
+    Raises:
+        RemoteProtocolError: The seal has another height, it signs another header than the locked one, or the validator
+            has already sealed this block.
     """
     closed = _get_closed(state, seal.height)
     if closed.locked is None:
@@ -126,10 +131,12 @@ def apply_seal(state: ChainState, seal: Seal) -> ChainState:
         raise RemoteProtocolError("ROUND-15", "the locked header", seal.header.hex()[:12])
     if seal.validator in closed.seals:
         raise RemoteProtocolError("ROUND-15", "one seal per validator and height", "a second one")
+
     seals = {**closed.seals, seal.validator: seal}
     if len(seals) < state.quorum:
         return replace(state, closed=replace(closed, seals=seals))
-    certificate = tuple(item for _, item in sorted(seals.items()))
+
+    certificate = tuple(seals[validator] for validator in sorted(seals))
     head = Block(header, certificate, closed.locked.body)
     return replace(
         state,
@@ -140,13 +147,6 @@ def apply_seal(state: ChainState, seal: Seal) -> ChainState:
     )
 
 
-MAX_RECORD_BYTES = 256 * 1024
-"""Longest log record (WIRE-11). A full batch of votes with all its headers takes about half of it."""
-
-
-_RECOVERY_PIECE = get_record_type(RecoveryPiece)
-
-
 def compute_log_digest(previous: bytes, record: bytes) -> bytes:
     """Return the running digest over all valid records (CHAIN-11)."""
     return hashlib.sha256(previous + hashlib.sha256(record).digest()).digest()
@@ -155,34 +155,54 @@ def compute_log_digest(previous: bytes, record: bytes) -> bytes:
 def apply_record(state: ChainState, data: bytes) -> ChainState:
     """Return the state that results from applying one record of the log to ``state``.
 
-    **Raises** RemoteProtocolError, which names the broken rule, if the record is invalid or changes nothing (CHAIN-11).
+    Args:
+        state: The state after all earlier records. It is not changed.
+        data: The record as it stands in the log. It can be any bytes.
+
+    Raises:
+        RemoteProtocolError: The record is invalid or changes nothing (CHAIN-11). The error names the broken rule.
     """
-    if len(data) > MAX_RECORD_BYTES:
-        raise RemoteProtocolError("WIRE-11", f"at most {MAX_RECORD_BYTES} bytes", f"{len(data)} bytes")
-    record = decode_record(data)
-    if isinstance(record, UpdateHeader | UpdateChunk):
-        raise RemoteProtocolError("WIRE-12", "a record of the log", f"{type(record).__name__} of the updates topic")
+    record = _decode_log_record(data)
     _validate_sender(state, record)
     if state.is_reconfiguring and not isinstance(record, Ready | Seal | RecoveryPiece):
         raise RemoteProtocolError("CHAIN-16", "a ready or a seal while the configuration changes", "another record")
-    moved = TRANSITIONS[type(record)].apply(state, record)
-    if isinstance(record, RecoveryPiece) and not moved.recovery:
-        return moved  # the recovered round has its own position and log digest
+
+    after = TRANSITIONS[type(record)].apply(state, record)
+    if isinstance(record, RecoveryPiece) and not after.recovery:
+        return after  # the recovered round has its own position and log digest
+
+    # The record is counted before the round can close, because the header names the position of its closing record.
     core = replace(
-        moved.core,
+        after.core,
         position=state.core.position + 1,
         log_digest=compute_log_digest(state.core.log_digest, data),
     )
-    if isinstance(record, Signed) and record.sender in core.absent:  # JOINT-5
+    # Any record shows that an absent validator is back, so passes wait for it again (JOINT-5).
+    if isinstance(record, Signed) and record.sender in core.absent:
         core = replace(core, absent=tuple(key for key in core.absent if key != record.sender))
-    return close_if_due(replace(moved, core=core))
+
+    return close_if_due(replace(after, core=core))
+
+
+def _decode_log_record(data: bytes) -> LogRecord:
+    if len(data) > MAX_RECORD_BYTES:
+        raise RemoteProtocolError("WIRE-11", f"at most {MAX_RECORD_BYTES} bytes", f"{len(data)} bytes")
+
+    record = decode_record(data)
+    if isinstance(record, UpdateHeader | UpdateChunk):
+        raise RemoteProtocolError("WIRE-12", "a record of the log", f"{type(record).__name__} of the updates topic")
+    return record
 
 
 @dataclass(frozen=True)
 class Step:
     """One record of the log, with the states before and after it.
 
-    ``broken`` is the error if the record was rejected.
+    Attributes:
+        record: The record's bytes.
+        before: The state to which it was applied.
+        after: The resulting state, which is ``before`` if the record was rejected.
+        broken: Why the record was rejected, or None if it is valid.
     """
 
     record: bytes
@@ -208,9 +228,8 @@ class Step:
         """
         closed = self.after.closed
         before = self.before.closed
-        if closed is None or (before is not None and before.height == closed.height and not self.is_recovery):
-            return None
-        return closed
+        was_closed = closed is not None and before is not None and before.height == closed.height
+        return None if was_closed and not self.is_recovery else closed
 
 
 def take_record(state: ChainState, data: bytes) -> Step:
@@ -235,15 +254,20 @@ def _validate_sender(state: ChainState, record: LogRecord) -> None:
         return
     if record.chain != state.chain:
         raise RemoteProtocolError("WIRE-9", f"chain {state.chain.hex()[:12]}", record.chain.hex()[:12])
-    is_allowed = (
-        record.sender in state.validators
-        or isinstance(record, Join | Presence | MaskingKey | Forget | RecoveryPiece)
-        or (isinstance(record, Approve | ReadingKey) and record.sender in state.incoming)
-    )
-    if not is_allowed:
+    if not _may_send(state, record):
         raise RemoteProtocolError("ROUND-1", "a validator in force", record.sender.hex()[:12])
     if not verify_message(record):
         raise RemoteProtocolError("WIRE-9", f"a signature of {record.sender.hex()[:12]}", "an invalid one")
+
+
+def _may_send(state: ChainState, record: Signed) -> bool:
+    """Return whether the sender of a record may write this kind of record to the log (ROUND-1, CHAIN-15)."""
+    if record.sender in state.validators:
+        return True
+    if isinstance(record, Approve | ReadingKey):
+        return record.sender in state.incoming
+    # The transitions of these records check the sender themselves.
+    return isinstance(record, Join | Presence | MaskingKey | Forget | RecoveryPiece)
 
 
 def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
@@ -252,12 +276,15 @@ def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
     When the timers of a quorum have expired, the open round advances by one step. So no single validator can end a
     round early.
 
-    **Raises** RemoteProtocolError unless this is the validator's first timeout for the current step of the open round.
+    Raises:
+        RemoteProtocolError: The timeout is not for the current step of the open round, or the validator is muted or has
+            been counted before.
     """
     if state.scoring is not None:
         return apply_scoring_timeout(state, state.scoring, timeout)
     if timeout.step == GRACE_STEP:
         return apply_grace_timeout(state, timeout)
+
     core = state.core
     if state.closed is not None or timeout.height != core.height + 1 or timeout.step != core.step:
         open_round = "none open" if state.closed is not None else f"height {core.height + 1}, step {core.step}"
@@ -266,18 +293,20 @@ def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
         )
     if timeout.validator in core.timeouts or timeout.validator in core.muted:
         raise RemoteProtocolError("ROUND-17", "one timeout per validator and step", "a second one")
-    voters = tuple(sorted((*core.timeouts, timeout.validator)))
-    if len(voters) >= state.quorum:
-        view = advance_step(state.round_view)
-        core = replace(
-            core,
-            step=view.step,
-            decided_at_step=view.decided_at_step,
-            finished_at_step=view.finished_at_step,
-            timeouts=(),
-        )
-        return replace(state, core=core)
-    return replace(state, core=replace(core, timeouts=voters))
+
+    timeouts = tuple(sorted((*core.timeouts, timeout.validator)))
+    if len(timeouts) < state.quorum:
+        return replace(state, core=replace(core, timeouts=timeouts))
+
+    view = advance_step(state.round_view)
+    core = replace(
+        core,
+        step=view.step,
+        decided_at_step=view.decided_at_step,
+        finished_at_step=view.finished_at_step,
+        timeouts=(),
+    )
+    return replace(state, core=core)
 
 
 class Phase(enum.Enum):

@@ -4,7 +4,7 @@
 of their keys, and each names the key of the next one. So a leaf also proves that the keys between the two are unknown.
 The *summary* has the tree's root, and the fields of the state that are not by trainer. A header has its digest.
 
-**Source**: proofs of absence by the next key are from DNSSEC (RFC 4034, section 4).
+Proofs of absence by the next key come from DNSSEC (RFC 4034, section 4).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import bisect
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
+from itertools import zip_longest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Header, InclusionProof
@@ -77,6 +78,7 @@ class StateTree:
         self._keys = sorted({_FIRST_KEY, *core.trainers, *core.removed, *core.invitations})
         self._leaves = [encode(leaf) for leaf in _build_leaves(core, self._keys)]
         self._tree = MerkleTree([leaf_hash(leaf) for leaf in self._leaves])
+
         common = replace(
             core,
             trust=TrustState(),
@@ -97,6 +99,7 @@ class StateTree:
 
     def prove(self, keys: Collection[bytes]) -> StateProof:
         """Return the proof of what the state has about these keys of 32 bytes."""
+        # For an unknown key, this finds the leaf before it, which proves its absence.
         indices = sorted({bisect.bisect_right(self._keys, key) - 1 for key in keys})
         leaves = (ProvenLeaf(self._leaves[at], InclusionProof(at, self._tree.prove(at))) for at in indices)
         return StateProof(self.summary, tuple(leaves))
@@ -107,27 +110,53 @@ def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
     for base, sample in sorted(core.samples.items()):
         for key in sample:
             drawn[key].append(base)
+
+    # Identities sort by trainer, base and k, so each trainer's newest one is entered last.
     identities = sorted(core.known.items())
     newest = {header.trainer: identity for identity, header in identities}
     accepted = {header.trainer: identity for identity, header in identities if header.accepted_height is not None}
-    for key, next_key in zip(keys, (*keys[1:], None), strict=True):
-        standing = (core.trainers.get(key), core.removed.get(key), core.invitations.get(key), core.names.get(key))
-        known = {each[key]: core.known[each[key]] for each in (newest, accepted) if key in each}
-        pending = core.pending.get(known[newest[key]].update) if known else None
-        yield StateLeaf(key, next_key, *standing, tuple(drawn[key]), known, pending)
+
+    for key, next_key in zip_longest(keys, keys[1:]):
+        known = {}
+        pending = None
+        if key in newest:
+            known[newest[key]] = core.known[newest[key]]
+            pending = core.pending.get(core.known[newest[key]].update)
+        if key in accepted:
+            known[accepted[key]] = core.known[accepted[key]]
+
+        yield StateLeaf(
+            key=key,
+            next_key=next_key,
+            entry=core.trainers.get(key),
+            removed=core.removed.get(key),
+            invitations=core.invitations.get(key),
+            name=core.names.get(key),
+            drawn=tuple(drawn[key]),
+            known=known,
+            pending=pending,
+        )
 
 
 def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes]) -> CoreState:
     """Return the part of a header's state that a proof shows. It has no trust, norm bounds or requests to forget.
 
-    **Raises** RemoteProtocolError unless it shows all that the state has about ``keys``.
+    Args:
+        proof: A ledger's answer, which is not trusted.
+        header: A header whose certificate the caller has checked.
+        keys: The keys of the trainers and invitations that the caller has asked for.
+
+    Raises:
+        RemoteProtocolError: The proof is not of this header's state, or it leaves out one of ``keys``.
     """
     leaves = _check_leaves(proof, header)
+
     starts = [leaf.key for leaf in leaves]
     for key in keys:
         at = bisect.bisect_right(starts, key) - 1
-        if at < 0 or ((end := leaves[at].next_key) is not None and end <= key):
+        if at < 0 or not _covers(leaves[at], key):
             raise RemoteProtocolError("CHAIN-47", f"a leaf for the key {key.hex()[:12]}", "none")
+
     core = proof.summary.core
     return replace(
         core,
@@ -137,16 +166,23 @@ def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes])
         names={leaf.key: leaf.name for leaf in leaves if leaf.name is not None},
         samples={base: tuple(leaf.key for leaf in leaves if base in leaf.drawn) for base in core.samples},
         known={identity: known for leaf in leaves for identity, known in leaf.known.items()},
-        pending={item.header.update_id: item for leaf in leaves if (item := leaf.pending) is not None},
+        pending={leaf.pending.header.update_id: leaf.pending for leaf in leaves if leaf.pending is not None},
     )
 
 
+def _covers(leaf: StateLeaf, key: bytes) -> bool:
+    """Return whether a leaf is that of ``key``, or proves that the state does not know this key."""
+    return leaf.key <= key and (leaf.next_key is None or key < leaf.next_key)
+
+
 def _check_leaves(proof: StateProof, header: Header) -> list[StateLeaf]:
-    """Return the distinct leaves of a proof in the order of their keys. **Raises** RemoteProtocolError."""
+    """Check that a proof belongs to ``header``, and return its distinct leaves in the order of their keys."""
     summary = proof.summary
     if compute_digest(summary) != header.summary:
         raise RemoteProtocolError("CHAIN-47", f"the summary of block {header.height}", "another")
     for item in proof.leaves:
         if not verify_inclusion(item.leaf, item.inclusion.index, summary.num_leaves, item.inclusion.path, summary.root):
             raise RemoteProtocolError("CHAIN-47", f"a leaf of the state of block {header.height}", "another")
+
+    # An encoded leaf begins with its key.
     return [decode(StateLeaf, leaf) for leaf in sorted({item.leaf for item in proof.leaves})]

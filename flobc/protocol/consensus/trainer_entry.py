@@ -10,20 +10,24 @@ from flobc.protocol.messages import Status
 
 @dataclasses.dataclass(frozen=True)
 class TrainerEntry:
-    """The chain's data about one admitted trainer.
+    """The chain's data about one admitted trainer. The fields from ``status`` on follow SYNC-21 to SYNC-25.
 
-    ``last_used_base`` is the base height of the trainer's newest update that was used in a model. It is -1 if there is
-    no such update. ``updates`` is how many updates the trainer has published (PRIV-16). ``num_examples`` is its last
-    claim, or 0. ``last_scored_height`` is the last block in which joint scoring judged one of its updates.
-    ``last_norm`` is the norm of its last scored update, in 2^-24. ``missed`` counts the rounds in a row for which it
-    was drawn and which it missed, up to ``liveness_rounds`` (SYNC-18).
-
-    These fields say whether it takes part (SYNC-21 to SYNC-25):
-
-    - ``absent_height``: the last closed round when it left, or the base of the round whose deadline it missed.
-    - ``presence_number``: the number of its last Presence. ``presence_height``: the lowest height of its next one.
-    - ``returns``: how often it has returned since its last scored update.
-    - ``last_decided_height``: the last round in which one of its updates was decided.
+    Attributes:
+        admitted_height: The last closed round when it was admitted.
+        by_genesis: Whether the genesis names it.
+        last_accepted_height: The last block that accepted one of its updates.
+        last_used_base: The base height of its newest update that was used in a model, or -1.
+        num_examples: The number of examples that its last accepted update claimed, or 0.
+        updates: How many updates it has published (PRIV-16).
+        last_scored_height: The last block in which joint scoring judged one of its updates.
+        last_norm: The norm of its last scored update, in 2^-24.
+        missed: How many rounds in a row it was drawn for and missed, up to ``liveness_rounds`` (SYNC-18).
+        status: Whether it takes part, or why it does not.
+        absent_height: The last closed round when it left, or the base of the round whose deadline it missed.
+        presence_number: The number of its last Presence.
+        presence_height: The lowest height of its next Presence.
+        returns: How often it has returned since its last scored update.
+        last_decided_height: The last round in which one of its updates was decided.
     """
 
     admitted_height: U64

@@ -12,7 +12,7 @@ holds for an absent trainer (``presence.py``).
 If a whole sample delivers too little, the next one has all trainers. That round waits as long as it takes, so slow
 trainers cannot cause an endless row of empty blocks.
 
-**Source**: the fraction C of FedAvg; McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1.
+The share of drawn trainers is the C of FedAvg (McMahan and others, AISTATS 2017, arXiv 1602.05629, algorithm 1).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from collections.abc import Collection, Mapping, Sequence
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.context import Context
 from flobc.protocol.encoding import tagged
-from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.parameter_fields import PPM, divide_up
 from flobc.protocol.params import ChainParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.protocol.sync_schemes import SELECTIONS, SyncParams, get_oldest_base
@@ -43,7 +43,8 @@ def is_available(params: ChainParams, entry: TrainerEntry) -> bool:
 
 def count_sample(sync: SyncParams, available: int) -> int:
     """Return how many of the given number of available trainers are drawn for a round (SYNC-17)."""
-    return min(available, max(-(-available * sync.participation_ppm // PPM), sync.min_updates))
+    share = divide_up(available * sync.participation_ppm, PPM)
+    return min(available, max(share, sync.min_updates))
 
 
 def select_uniformly(context: Context) -> Sequence[bytes]:
@@ -52,7 +53,16 @@ def select_uniformly(context: Context) -> Sequence[bytes]:
 
 
 class Selection:
-    """The chain's rule for one sample. ``known`` has the rest of its context, and ``state`` is a plug-in's state."""
+    """The chain's rule for one sample.
+
+    Args:
+        name: The name of a shipped selection, or the pinned name of a plug-in.
+        state: The plug-in's state after the last round.
+        **known: The values of the rule's ``Context`` that do not depend on the sample.
+
+    Attributes:
+        state: The plug-in's state, which ``select`` replaces. It is empty for a shipped selection.
+    """
 
     def __init__(self, name: str = "uniform", state: bytes = b"", **known: object) -> None:
         self._name = name
@@ -60,17 +70,24 @@ class Selection:
         self.state = b"" if name in SELECTIONS else state
 
     def select(self, sync: SyncParams, active: tuple[bytes, ...], seed: int) -> Sequence[bytes]:
-        """Return some of the ``active`` trainers, and change ``state`` (SYNC-28). **Raises** UsageError."""
+        """Return some of the ``active`` trainers, and change ``state`` (SYNC-28).
+
+        Raises:
+            UsageError: The plug-in is not allowed, fails, or returns no valid sample.
+        """
         context = Context(params=sync, active=active, count=count_sample(sync, len(active)), seed=seed, **self._known)
         if self._name in SELECTIONS or not active:
             return select_uniformly(context)
+
         chosen, self.state = call_rule(self._name, context, self.state)
+
         keys = set(active)
+        needed = min(sync.min_updates, len(active))
         if not (isinstance(chosen, Collection) and all(type(key) is bytes and key in keys for key in chosen)):
             raise build_rule_error(self._name, "did not return a list of keys from context.active")
         if len(set(chosen)) < len(chosen):
             raise build_rule_error(self._name, "returned a trainer twice, but each trains only once")
-        if len(chosen) < (needed := min(sync.min_updates, len(active))):
+        if len(chosen) < needed:
             raise build_rule_error(self._name, f"returned {len(chosen)} trainers, but a round needs {needed}")
         return tuple(chosen)
 
@@ -81,11 +98,14 @@ def draw_sample(
     """Return the trainers that are drawn with this seed, in ascending order of key (SYNC-17)."""
     prefix = tagged("Sample", seed)
     ranked = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
+
     active = tuple(key for key in ranked if is_available(params, trainers[key]) and not trainers[key].status.is_absent)
     chosen = (selection or Selection()).select(params.sync, active, int.from_bytes(seed[:4]))
+
     # The others get their chance to return if they rank before the first active one that is not needed.
-    early = ranked[: ranked.index(active[len(chosen)])] if len(chosen) < len(active) else ranked
-    return tuple(sorted(set(early).difference(active).union(chosen)))
+    cutoff = ranked.index(active[len(chosen)]) if len(chosen) < len(active) else len(ranked)
+    returning = set(ranked[:cutoff]).difference(active)
+    return tuple(sorted(returning.union(chosen)))
 
 
 def draw_next_sample(
@@ -98,17 +118,26 @@ def draw_next_sample(
 ) -> Samples:
     """Return the samples of the bases that are still allowed, with a new one for ``base``; none if all take part.
 
-    Without a ``seed``, the new sample has all trainers. Without a ``selection``, it is uniform.
+    Args:
+        params: The params of the next round.
+        trainers: All admitted trainers.
+        samples: The earlier samples, by base height.
+        base: The height of the block from which the next round starts.
+        seed: A digest from the log. With None, the new sample has all trainers (SYNC-19).
+        selection: The rule that chooses among the available trainers. The default is uniform.
     """
     if not params.sync.draws_samples:
         return {}
+
     oldest = get_oldest_base(params.sync, base)
     kept = {
         height: sample
         for height, sample in samples.items()
         if height >= oldest and _is_needed(sample, height, trainers)
     }
-    return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed, selection)}
+
+    drawn = tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed, selection)
+    return {**kept, base: drawn}
 
 
 def _is_needed(sample: tuple[bytes, ...], base: int, trainers: Mapping[bytes, TrainerEntry]) -> bool:
@@ -118,6 +147,9 @@ def _is_needed(sample: tuple[bytes, ...], base: int, trainers: Mapping[bytes, Tr
 
 def is_in_sample(samples: Samples, trainer: bytes, base: int) -> bool:
     """Return whether a trainer may train from this base."""
+    if not samples:  # all trainers take part
+        return True
+
     sample = samples.get(base, ())
     place = bisect.bisect_left(sample, trainer)
-    return not samples or sample[place : place + 1] == (trainer,)
+    return place < len(sample) and sample[place] == trainer

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from functools import partial
 
 from flobc.protocol.blocks import Body
 from flobc.protocol.consensus.rule_inputs import describe_judged, describe_trainers
@@ -21,21 +20,43 @@ from flobc.protocol.trust_policies import credit
 def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> TrustState:
     """Return the trust after the open round. A convicted trainer is treated as if it had sent only one faulty update.
 
-    ``evidence`` is that of the scoring phase, by position. Without it, only acceptance and rejection are evidence.
+    Args:
+        state: The state at the closing record.
+        body: The round's final decisions.
+        evidence: The evidence of the scoring phase in 1e-6, by the position of the decision. For an update without any,
+            only its acceptance or rejection is evidence.
     """
     core = state.core
-    decisions = body.decisions
-    differing = set(state.params.scoring.known_to_differ)
-    # TRUST-25. With 0 in place of a usual update's evidence, trust that was lost before a plan would hardly return.
-    evidence = {
-        index: max(value, PPM) if decisions[index].trainer in differing else value for index, value in evidence.items()
-    }
-    results = [
-        replace_fields(item, evidence_ppm=evidence.get(index, PPM if item.accepted else -MAX_EVIDENCE))
-        for index, item in describe_judged(state.params, body).items()
-        if item.trainer not in core.convicted
-    ]
-    failed = partial(Update, fault=True, accepted=False, used=False, scores_ppm={}, stated_loss=math.nan)
-    results += [failed(key, core.height, -SCORE_ONE, discount=0) for key in core.convicted]
+    known_to_differ = set(state.params.scoring.known_to_differ)
+
+    results = []
+    for index, update in describe_judged(state.params, body).items():
+        if update.trainer in core.convicted:
+            continue
+        if index not in evidence:
+            evidence_ppm = PPM if update.accepted else -MAX_EVIDENCE
+        elif update.trainer in known_to_differ:
+            # TRUST-25. With 0 in place of a usual update's evidence, trust lost before a plan would hardly return.
+            evidence_ppm = max(evidence[index], PPM)
+        else:
+            evidence_ppm = evidence[index]
+        results.append(replace_fields(update, evidence_ppm=evidence_ppm))
+    results += [_describe_conviction(trainer, core.height) for trainer in core.convicted]
+
     trainers = Lazy(describe_trainers, core.trust, core.trainers)
     return credit(state.params.trust, core.trust, tuple(results), core.height + 1, trainers=trainers)
+
+
+def _describe_conviction(trainer: bytes, base_height: int) -> Update:
+    """Return the faulty update that stands for a trainer's equivocation."""
+    return Update(
+        trainer=trainer,
+        base_height=base_height,
+        score_ppm=-SCORE_ONE,
+        discount=0,
+        fault=True,
+        accepted=False,
+        used=False,
+        scores_ppm={},
+        stated_loss=math.nan,
+    )

@@ -22,7 +22,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Body, Closing, Reason
 from flobc.protocol.consensus.scoring_phase import plan_pass
 from flobc.protocol.consensus.state import ChainState, MaskedList, ScoringRound, get_active_trainers
-from flobc.protocol.consensus.update_weights import set_decisions
+from flobc.protocol.consensus.update_weights import hold_back, set_decisions
 from flobc.protocol.encoding import tagged
 from flobc.protocol.masking import (
     MAX_EXPONENT,
@@ -35,7 +35,7 @@ from flobc.protocol.masking import (
     sort_seeds,
 )
 from flobc.protocol.messages import Endorsement, SeedShares, UpdateHeader
-from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.parameter_fields import PPM, divide_up
 from flobc.protocol.params import ChainParams
 from flobc.protocol.secret_sharing import combine_shares
 from flobc.protocol.trust import WEIGHT_ONE
@@ -44,21 +44,28 @@ from flobc.protocol.trust import WEIGHT_ONE
 def start_unmasking(state: ChainState, cohort: Cohort, body: Body, closing: Closing) -> ScoringRound:
     """Return the round with its list and its weights. No pass begins before the sum is open (MASK-8)."""
     pairs = zip(body.decisions, body.headers, strict=True)
-    accepted = {header.trainer: header for item, header in pairs if item.reason is Reason.ACCEPTED}
+    accepted = {header.trainer: header for decision, header in pairs if decision.reason is Reason.ACCEPTED}
     listed = dict(sorted(accepted.items()))
+
+    # Trainers have already multiplied their updates by their levels. Only the common divisor is left to choose.
     levels = {key: entry.levels for key, entry in cohort.trainers.items()}
-    active = sum(levels.get(key, 0) for key in get_active_trainers(state))
-    lowest = -(-active * state.params.weights.min_total_weight_ppm // PPM)
-    divisor = max(sum(levels[key] for key in listed), lowest)
-    weighed = [
-        replace(item, weight=WEIGHT_ONE * levels[item.trainer] // divisor) if item.reason is Reason.ACCEPTED else item
-        for item in body.decisions
-    ]
-    updates = set_decisions(body, weighed)
+    active_levels = sum(levels.get(key, 0) for key in get_active_trainers(state))
+    min_divisor = divide_up(active_levels * state.params.weights.min_total_weight_ppm, PPM)
+    divisor = max(sum(levels[key] for key in listed), min_divisor)
+
+    decisions = list(body.decisions)
+    for index, decision in enumerate(decisions):
+        if decision.reason is Reason.ACCEPTED:
+            decisions[index] = replace(decision, weight=WEIGHT_ONE * levels[decision.trainer] // divisor)
+    updates = set_decisions(body, decisions)
+
     ids = b"".join(header.update_id for header in listed.values())
     digest = hashlib.sha256(tagged("MaskedList", state.head_digest + ids)).digest()
     masked = MaskedList(cohort, listed, digest, divisor)
-    return ScoringRound(state.core.height + 1, state.params, closing, updates, *plan_pass(state, updates), (), masked)
+
+    planned, first_pass = plan_pass(state, updates)
+    height = state.core.height + 1
+    return ScoringRound(height, state.params, closing, updates, body=planned, current=first_pass, masked=masked)
 
 
 def can_open(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> bool:
@@ -71,9 +78,7 @@ def can_open(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> bo
 def leave_masked(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> Body:
     """Return the body of a round whose sum is not opened. Each listed update states why."""
     reason = Reason.TOO_FEW if len(masked.headers) < state.params.sync.min_updates else Reason.NOT_UNMASKED
-    body = scoring.updates
-    unused = [replace(item, reason=reason, weight=0) if item.is_aggregated else item for item in body.decisions]
-    return set_decisions(body, unused)
+    return hold_back(scoring.updates, reason)
 
 
 def is_certified(state: ChainState, masked: MaskedList) -> bool:
@@ -82,6 +87,7 @@ def is_certified(state: ChainState, masked: MaskedList) -> bool:
 
 
 def _get_list(state: ChainState, record: Endorsement | SeedShares, rule: str) -> tuple[ScoringRound, MaskedList]:
+    """Return the round and the list that a record names, after checking that its sender is in the cohort."""
     scoring = state.scoring
     if scoring is None or scoring.masked is None or scoring.masked.digest != record.list_digest:
         raise RemoteProtocolError(rule, "the list that waits to be opened", record.list_digest.hex()[:12])
@@ -93,13 +99,15 @@ def _get_list(state: ChainState, record: Endorsement | SeedShares, rule: str) ->
 def apply_endorsement(state: ChainState, record: Endorsement) -> ChainState:
     """Count a validator's endorsement of the round's list (MASK-9).
 
-    **Raises** RemoteProtocolError if it names another list, is the validator's second, or comes after a quorum.
+    Raises:
+        RemoteProtocolError: It names another list, is the validator's second, or comes after a quorum.
     """
     scoring, masked = _get_list(state, record, "MASK-9")
     if record.height != scoring.height:
         raise RemoteProtocolError("MASK-9", f"height {scoring.height}", f"height {record.height}")
     if record.validator in masked.endorsers or is_certified(state, masked):
         raise RemoteProtocolError("MASK-9", "one endorsement per validator, until a quorum", "one more")
+
     masked = replace(masked, endorsers=(*masked.endorsers, record.validator))
     return replace(state, scoring=replace(scoring, masked=masked))
 
@@ -108,32 +116,41 @@ def is_true_item(masked: MaskedList, validator: bytes, header: UpdateHeader, ite
     """Return whether a validator's item for a listed update has the shares that its trainer signed (MASK-10)."""
     cohort = masked.cohort
     place = list(cohort.validators).index(validator)
-    signed = () if header.masking is None else header.masking.share_digests[place : place + 1]
+    if header.masking is None or place >= len(header.masking.share_digests):
+        return False
+
     opened = list_opened(cohort, header.trainer, masked.headers)
-    return len(item) == len(opened) and signed == (compute_share_digest(item, opened),)
+    return len(item) == len(opened) and compute_share_digest(item, opened) == header.masking.share_digests[place]
 
 
 def apply_seed_shares(state: ChainState, record: SeedShares) -> ChainState:
     """Add a validator's shares. With a quorum of them for each update, open the sum (MASK-10, MASK-11).
 
-    **Raises** RemoteProtocolError if the list is not certified, if the record is the validator's second, or if a share
-    is not the one that its trainer signed.
+    Raises:
+        RemoteProtocolError: The list is not certified, the record is the validator's second, or a share is not the one
+            that its trainer signed.
     """
     scoring, masked = _get_list(state, record, "MASK-10")
     if not is_certified(state, masked) or record.validator in masked.shares:
         raise RemoteProtocolError("MASK-10", "one record per validator, for a certified list", "another")
+
+    # An item is empty if the trainer gave this validator a false box.
     headers = masked.headers.values()
     if len(record.items) != len(headers) or not any(record.items):
         raise RemoteProtocolError("MASK-10", f"items for {len(headers)} updates", f"{sum(map(bool, record.items))}")
     for header, item in zip(headers, record.items, strict=True):
         if item and not is_true_item(masked, record.validator, header, item):
             raise RemoteProtocolError("MASK-10", "the shares that the trainer signed", "others")
+
     masked = replace(masked, shares={**masked.shares, record.validator: record.items})
-    if any(sum(map(bool, items)) < state.quorum for items in zip(*masked.shares.values(), strict=True)):
+    items_by_update = zip(*masked.shares.values(), strict=True)
+    if any(sum(map(bool, items)) < state.quorum for items in items_by_update):
         return replace(state, scoring=replace(scoring, masked=masked))
+
     unmasking = _open_sum(masked, state.quorum)
     if unmasking is None:
         return replace(state, scoring=replace(scoring, masked=replace(masked, has_false_seeds=True)))
+
     updates = replace(scoring.updates, unmasking=unmasking)
     body = replace(scoring.body, unmasking=unmasking)
     return replace(state, scoring=replace(scoring, updates=updates, body=body, timeouts=(), masked=None))
@@ -143,16 +160,22 @@ def _open_sum(masked: MaskedList, quorum: int) -> Unmasking | None:
     """Return what opens the list's sum, or None if the seeds do not remove the masks from its peaks (MASK-11)."""
     cohort = masked.cohort
     holders = {validator: number for number, validator in enumerate(cohort.validators, 1)}
+
     found = []
     for position, trainer in enumerate(masked.headers):
-        items = [(holders[key], own[position]) for key, own in masked.shares.items() if own[position]][:quorum]
+        items = [(holders[key], own[position]) for key, own in masked.shares.items() if own[position]]
         opened = list_opened(cohort, trainer, masked.headers)
         for place, other in enumerate(cohort.trainers):
             if opened[place]:
-                found.append((trainer, other, combine_shares({holder: item[place] for holder, item in items})))
+                seed = combine_shares({holder: item[place] for holder, item in items[:quorum]})
+                found.append((trainer, other, seed))
     seeds = sort_seeds(found)
-    *peaks, zero = _open_peaks(masked.headers.values(), seeds)
-    return None if zero else Unmasking(seeds, cohort.exponents, masked.divisor, tuple(peaks))
+
+    # Each trainer masks a 0 after its peaks. So the last sum is 0 if the seeds are the true ones.
+    *peaks, check = _open_peaks(masked.headers.values(), seeds)
+    if check != 0:
+        return None
+    return Unmasking(seeds, cohort.exponents, masked.divisor, tuple(peaks))
 
 
 def _open_peaks(headers: Iterable[UpdateHeader], seeds: Seeds) -> tuple[int, ...]:
@@ -162,10 +185,13 @@ def _open_peaks(headers: Iterable[UpdateHeader], seeds: Seeds) -> tuple[int, ...
 
 def find_unmasking_defect(params: ChainParams, body: Body) -> tuple[str, str] | None:
     """Return why no log can give the sum that a body has opened, as (rule id, reason), or None (MASK-8..MASK-12)."""
-    if (unmasking := body.unmasking) is None:
+    unmasking = body.unmasking
+    if unmasking is None:
         return None
+
     pairs = zip(body.decisions, body.headers, strict=True)
-    listed = [header for item, header in pairs if item.reason in (Reason.ACCEPTED, Reason.BACKSTOP)]
+    listed = [header for decision, header in pairs if decision.reason in (Reason.ACCEPTED, Reason.BACKSTOP)]
+
     if len(listed) < params.sync.min_updates:
         return "MASK-8", f"the block opens a sum of {len(listed)} updates, and the minimum is {params.sync.min_updates}"
     if _open_peaks(listed, unmasking.seeds) != (*unmasking.peaks, 0):

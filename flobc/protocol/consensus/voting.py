@@ -26,6 +26,7 @@ from flobc.protocol.consensus.state import (
     build_identity_key,
     is_in_window,
 )
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.trainer_sampling import is_in_sample
 from flobc.protocol.encoding import replace_fields
 from flobc.protocol.genesis import SCORE_ONE, Genesis
@@ -91,6 +92,7 @@ def _has_masked_form(state: ChainState, header: UpdateHeader) -> bool:
     fields = header.masking
     if cohort is None or fields is None:
         return cohort is None and fields is None
+
     has_peaks = len(fields.peaks) == len(cohort.exponents) + 1
     return has_peaks and len(fields.share_digests) <= MAX_MASKING_VALIDATORS and not header.norm
 
@@ -98,67 +100,85 @@ def _has_masked_form(state: ChainState, header: UpdateHeader) -> bool:
 def is_base_open(state: ChainState, trainer: bytes, base_height: int) -> bool:
     """Return whether the trainer is admitted and drawn, and may still publish updates from this base (ROUND-3)."""
     entry = state.core.trainers.get(trainer)
-    is_newer = entry is not None and base_height > entry.last_used_base
-    cohort = state.core.cohort
-    is_drawn = is_in_sample(state.core.samples, trainer, base_height) if cohort is None else trainer in cohort.trainers
-    return is_newer and is_in_window(state, base_height) and is_drawn
+    # A second update from a used base contains the change of the first again, which would then count twice.
+    if entry is None or base_height <= entry.last_used_base or not is_in_window(state, base_height):
+        return False
+
+    if state.core.cohort is not None:
+        return trainer in state.core.cohort.trainers
+    return is_in_sample(state.core.samples, trainer, base_height)
 
 
-def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: dict[bytes, CountedVote]) -> ChainState:
-    if not headers:
-        return state
+def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: dict[bytes, CountedVote]) -> CoreState:
+    """Return the core state with a pending update for each new header on which the batch also votes (ROUND-5)."""
     core = state.core
+    if not headers:
+        return core
+
     pending = dict(core.pending)
     known = dict(core.known)
     trainers = dict(core.trainers)
     update_list = compute_list_digest(headers)
-    for index, header in enumerate(headers):
+
+    for place, header in enumerate(headers):
+        update = compute_update_id(header)
         identity = build_identity_key(header)
         is_open = identity not in known and is_base_open(state, header.trainer, header.base_height)
-        if not is_open or header.update_id not in votes or not is_well_formed(state, header):
+        if not is_open or update not in votes or not is_well_formed(state, header):
             continue  # skip only this header: it came too late, and its sender may be honest (ROUND-4)
-        update = compute_update_id(header)
-        pending[update] = PendingUpdate(header, core.position, index, {}, update_list)
+
+        pending[update] = PendingUpdate(header, core.position, place, votes={}, update_list=update_list)
         known[identity] = KnownHeader(update, header.trainer, header.base_height, header.payload_root, core.position)
-        entry = trainers[header.trainer]
-        # The log lacks updates that came too late. So the trainer's own count is used, unless it is too low (PRIV-16).
-        updates = min(max(entry.updates + 1, header.updates), MAX_UPDATES)
-        known_height = max(entry.presence_height, header.base_height)  # SYNC-22
-        trainers[header.trainer] = replace_fields(entry, updates=updates, presence_height=known_height)
-    return replace(state, core=replace(core, pending=pending, known=known, trainers=trainers))
+        trainers[header.trainer] = _count_update(trainers[header.trainer], header)
+
+    return replace(core, pending=pending, known=known, trainers=trainers)
+
+
+def _count_update(entry: TrainerEntry, header: UpdateHeader) -> TrainerEntry:
+    """Return a trainer's entry after the log has listed one more of its updates."""
+    # The log lacks updates that came too late. So the trainer's own count is used, unless it is too low (PRIV-16).
+    updates = min(max(entry.updates + 1, header.updates), MAX_UPDATES)
+    # A Presence from before this update's base is outdated (SYNC-22).
+    presence_height = max(entry.presence_height, header.base_height)
+    return replace_fields(entry, updates=updates, presence_height=presence_height)
 
 
 def is_vote_well_formed(state: ChainState, vote: Verdict) -> bool:
     """Return whether a vote is a rounded score within the range, or a fault with the lowest score (ROUND-6)."""
     if vote.fault is not Fault.NONE:
         return vote.score == -SCORE_ONE
-    return abs(vote.score) <= state.params.scoring.max_score and vote.score % state.params.scoring.score_step == 0
+
+    params = state.params.scoring
+    return abs(vote.score) <= params.max_score and vote.score % params.score_step == 0
 
 
 def _read_votes(state: ChainState, batch: VoteBatch) -> dict[bytes, CountedVote]:
     """Return the first well-formed vote of a batch on each update."""
-    counted = {
-        id(verdict): CountedVote(batch.validator, verdict.score, verdict.fault, verdict.elapsed_ms)
-        for ballot in batch.ballots
-        for verdict in ballot.verdicts
-        if is_vote_well_formed(state, verdict)
-    }
+    # All updates with one verdict share one vote object, so that closing the round can hash their votes once.
+    by_verdict = {}
+    for ballot in batch.ballots:
+        for verdict in ballot.verdicts:
+            if is_vote_well_formed(state, verdict):
+                by_verdict[id(verdict)] = CountedVote(batch.validator, verdict.score, verdict.fault, verdict.elapsed_ms)
+
     votes: dict[bytes, CountedVote] = {}
     for update, verdict in unpack_votes(state.core.pending, batch):
-        if (vote := counted.get(id(verdict))) is not None:
+        vote = by_verdict.get(id(verdict))
+        if vote is not None:
             votes.setdefault(update, vote)
     return votes
 
 
 def _add_votes(core: CoreState, votes: dict[bytes, CountedVote]) -> CoreState:
-    added = {
-        update: PendingUpdate(
-            item.header, item.position, item.place, item.votes | {vote.validator: vote}, item.update_list
-        )
-        for update, vote in votes.items()
-        if (item := core.pending.get(update)) is not None and vote.validator not in item.votes
-    }
-    return replace(core, pending=core.pending | added) if added else core
+    """Add each vote that is its validator's first on a pending update. Without any, return ``core`` itself."""
+    changed = {}
+    for update, vote in votes.items():
+        item = core.pending.get(update)
+        if item is not None and vote.validator not in item.votes:
+            with_vote = item.votes | {vote.validator: vote}
+            changed[update] = PendingUpdate(item.header, item.position, item.place, with_vote, item.update_list)
+
+    return replace(core, pending=core.pending | changed) if changed else core
 
 
 def _add_report(core: CoreState, validator: bytes, report: BaseReport | None) -> CoreState:
@@ -170,15 +190,19 @@ def _add_report(core: CoreState, validator: bytes, report: BaseReport | None) ->
 def apply_vote_batch(state: ChainState, batch: VoteBatch) -> ChainState:
     """Add the headers, votes and report of a batch. Items that do not apply are skipped (ROUND-4).
 
-    **Raises** RemoteProtocolError if the batch is too large, its sender is muted, or nothing in it applies.
+    Raises:
+        RemoteProtocolError: The batch is too large, its sender is muted, or nothing in it applies.
     """
     if batch.validator in state.core.muted:
         raise RemoteProtocolError("CHAIN-12", "a validator that did not equivocate", batch.validator.hex()[:12])
     if len(batch.headers) > MAX_LIST_LENGTH:
         raise RemoteProtocolError("ROUND-5", f"at most {MAX_LIST_LENGTH} headers", str(len(batch.headers)))
+
     votes = _read_votes(state, batch)
-    listed = _add_headers(state, batch.headers, votes).core
-    core = _add_report(_add_votes(listed, votes), batch.validator, batch.report)
-    if core is listed:  # a header counts only with a vote
+    with_headers = _add_headers(state, batch.headers, votes)
+    with_votes = _add_votes(with_headers, votes)
+    core = _add_report(with_votes, batch.validator, batch.report)
+
+    if core is with_headers:  # a header counts only with a vote
         raise RemoteProtocolError("ROUND-5", "a vote or report that still applies", "none")
     return replace(state, core=core)

@@ -10,11 +10,7 @@ from dataclasses import dataclass
 
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound, MaskedList, ScoringRound
-from flobc.protocol.messages import (
-    BaseReport,
-    LogRecord,
-    UpdateHeader,
-)
+from flobc.protocol.messages import BaseReport, LogRecord, UpdateHeader
 from flobc.protocol.params import ScoringParams
 
 
@@ -51,9 +47,14 @@ class EvaluateBase:
 class ScoreUpdate:
     """Check a complete payload. If the chain scores updates alone, evaluate the base model with this update too.
 
-    ``exceeds_norm_bound`` says whether the update's norm is too large (ROUND-7). ``unit_loss`` is the loss of the
-    untrained model in 1e-6 units. ``recipients`` contains each recipient's reading key for this update; it is empty if
-    updates are not encrypted.
+    Attributes:
+        update: The update's id.
+        header: Its signed header.
+        base: The validator's evaluation of the model with which the update is compared.
+        scoring: The params in force.
+        exceeds_norm_bound: Whether the update's norm is too large (ROUND-7).
+        unit_loss: The loss of the untrained model, in 1e-6 units.
+        recipients: Each recipient's reading key for this update; empty if updates are not encrypted.
     """
 
     update: bytes
@@ -69,8 +70,11 @@ class ScoreUpdate:
 class Assess:
     """Measure the model and the updates of the current pass of joint scoring on the validator's shard (JOINT-3).
 
-    ``parent`` is the newest certified header, and ``previous_model`` the model before it. ``training`` has the
-    training settings in force.
+    Attributes:
+        scoring: The round, with the pass to assess.
+        parent: The newest certified header.
+        previous_model: The digest of the model before that header's, or None in the first round.
+        training: The training settings in force.
     """
 
     scoring: ScoringRound

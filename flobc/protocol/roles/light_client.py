@@ -30,11 +30,7 @@ from flobc.protocol.certificates import (
     require_chain,
 )
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Configuration
-from flobc.protocol.consensus.state import (
-    ChainState,
-    CoreState,
-    build_initial_state,
-)
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal
 
@@ -46,17 +42,22 @@ FindHeader = Callable[[int], CertifiedHeader | None]
 class LightClient:
     """Follows a chain by its headers and certificates. It trusts only the genesis, and quorums of validators.
 
-    ``find`` gives the reconfigurations that the client has not seen. Without it, the client must see each of them
-    before the blocks after it. Any method that checks a header also raises the errors of ``find``.
+    Args:
+        genesis: The trusted genesis.
+        find: Fetches the reconfigurations that the client has not seen. Without it, the client must see each of them
+            before the blocks after it. Any method that checks a header also raises the errors of ``find``.
 
-    ``head`` is the newest accepted header. Before the first one, it is the header of the genesis. ``reconfigurations``
-    are those that the client has checked, oldest first.
+    Attributes:
+        head: The newest accepted header. Before the first one, it is the header of the genesis.
+        head_digest: The digest of ``head``.
+        reconfigurations: Those that the client has checked, oldest first.
     """
 
     def __init__(self, genesis: Genesis, find: FindHeader = lambda _: None) -> None:
         self.genesis = genesis
         self._find = find
         self._initial = build_initial_state(genesis)
+
         self.head = self._initial.head.header
         self.head_digest = compute_header_digest(self.head)
         self.reconfigurations: Reconfigurations = ()
@@ -64,8 +65,8 @@ class LightClient:
     def accept(self, header: Header, certificate: Certificate) -> None:
         """Accept the header of the next block as the new head.
 
-        **Raises** VerificationError if the header does not follow the head or is not certified. The head then stays the
-        same.
+        Raises:
+            VerificationError: The header does not follow the head, or is not certified. The head then stays the same.
         """
         self.require_link(header, certificate, self.head_digest, self.head.height + 1)
         self.follow(header, certificate)
@@ -77,9 +78,16 @@ class LightClient:
         self.reconfigurations = add_if_reconfiguration(self.reconfigurations, CertifiedHeader(header, certificate))
 
     def require_link(self, header: Header, certificate: Certificate, parent: bytes, height: int) -> None:
-        """Check that ``header`` is certified, has this height, and follows the header with the digest ``parent``.
+        """Check that a header is certified, and has its expected place in the chain.
 
-        **Raises** VerificationError.
+        Args:
+            header: The header to check.
+            certificate: Its seals.
+            parent: The digest of the header that it must follow.
+            height: The height that it must have.
+
+        Raises:
+            VerificationError: It has another chain, height or parent, or is not certified.
         """
         require_chain(self._initial.chain, header, height)
         if header.height != height:
@@ -91,34 +99,50 @@ class LightClient:
             raise VerificationError(
                 height, "CHAIN-8", f"the block names parent {named}, but block {height - 1} is {parent.hex()[:12]}"
             )
+
         self.require_certified(header, certificate)
 
     def jump(self, header: Header, certificate: Certificate) -> None:
         """Accept any later header as the new head, without the headers in between.
 
-        **Raises** VerificationError if the header is not later than the head or is not certified. The head then stays
-        the same.
+        Raises:
+            VerificationError: The header is not later than the head, or is not certified. The head then stays the same.
         """
         require_chain(self._initial.chain, header, header.height)
         if header.height <= self.head.height:
             raise VerificationError(
                 header.height, "CHAIN-8", f"the block must come after the newest accepted block, {self.head.height}"
             )
+
         self.require_certified(header, certificate)
         self.follow(header, certificate)
 
     def require_certified(self, header: Header, certificate: Certificate) -> None:
         """Check that any header belongs to this chain, and that its certificate proves it.
 
-        **Raises** VerificationError.
+        Raises:
+            VerificationError: It belongs to another chain, no quorum of the validators in force has sealed it, or a
+                reconfiguration before it is missing.
         """
         require_chain(self._initial.chain, header, header.height)
+
         known = self.reconfigurations
-        self.learn((*self._fetch_missing(known, header), CertifiedHeader(header, certificate)), known)
+        missing = self._fetch_missing(known, header)
+        self.learn((*missing, CertifiedHeader(header, certificate)), known)
 
     def learn(self, items: Reconfigurations, known: Reconfigurations | None = None) -> None:
-        """Check certified headers, oldest first, and remember the reconfigurations. **Raises** VerificationError."""
-        extended = extend(self.genesis, self._initial.chain, self.reconfigurations if known is None else known, items)
+        """Check certified headers, and remember the reconfigurations among them.
+
+        Args:
+            items: The headers, oldest first.
+            known: The checked reconfigurations before them. The default is all that the client knows now.
+
+        Raises:
+            VerificationError: A header belongs to another chain, or is not certified.
+        """
+        if known is None:
+            known = self.reconfigurations
+        extended = extend(self.genesis, self._initial.chain, known, items)
         if len(extended) > len(self.reconfigurations):  # another thread may have learnt more meanwhile
             self.reconfigurations = extended
 
@@ -138,10 +162,15 @@ class LightClient:
 
     def get_configuration(self, height: int) -> Configuration:
         """Return the configuration that certifies the block at ``height``. The client must have checked its parent."""
-        return find_configuration(self.genesis, self.reconfigurations, height)[1]
+        _, configuration = find_configuration(self.genesis, self.reconfigurations, height)
+        return configuration
 
     def find_configuration(self, header: Header) -> Configuration:
-        """Return the configuration that a header names, after checking its proof. **Raises** VerificationError."""
+        """Return the configuration that a header names, after checking its proof.
+
+        Raises:
+            VerificationError: A reconfiguration before the header is missing or not certified.
+        """
         known = self.reconfigurations
         self.learn(tuple(self._fetch_missing(known, header)), known)
         return self.get_configuration(header.height)
@@ -162,9 +191,15 @@ class LightClient:
 
 
 def require_certified(client: LightClient, block: Block, height: int) -> Block:
-    """Return the block that a source gave for ``height``, if it is certified and has its own body.
+    """Return a block from an untrusted source, after checking all of it.
 
-    **Raises** VerificationError.
+    Args:
+        client: The light client of the block's chain.
+        block: What the source gave.
+        height: The height that the source was asked for.
+
+    Raises:
+        VerificationError: The block has another height, is not certified, or has a body that is not its own.
     """
     if block.height != height:
         raise VerificationError(height, "CHAIN-8", f"the block stored at this height is block {block.height}")
@@ -176,13 +211,16 @@ def require_certified(client: LightClient, block: Block, height: int) -> Block:
 def require_body(block: Block) -> None:
     """Check that a block's body matches its header, and that its update headers are signed.
 
-    **Raises** VerificationError.
+    Raises:
+        VerificationError: The block has another format version, or a part of its body is not the certified one.
     """
     if block.version != BLOCK_VERSION:
         raise VerificationError(block.height, "CHAIN-8", f"the block has version {block.version}, not {BLOCK_VERSION}")
+
     defect = find_body_defect(block.header, block.body)
     if defect is not None:
         raise VerificationError(block.height, *defect)
+
     for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
         if (header.trainer, header.base_height, header.k) != (decision.trainer, decision.base_height, decision.k):
             name = decision.update.hex()[:12]

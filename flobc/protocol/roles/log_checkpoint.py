@@ -15,28 +15,31 @@ from __future__ import annotations
 import dataclasses
 import functools
 import hashlib
-from collections.abc import Callable
 
 from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import extend
 from flobc.protocol.consensus.log_recovery import LockedRound
 from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_state
 from flobc.protocol.consensus.state_machine import Step
-from flobc.protocol.encoding import U64, encode
+from flobc.protocol.encoding import U64, decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Ready, Seal, decode_record, get_record_type
+from flobc.protocol.messages import Ready, Seal, get_record_type
 
 
 @dataclasses.dataclass(frozen=True)
 class Checkpoint:
     """A certified block and the core state to which its header commits.
 
-    - ``parent``, ``certificate``: the header of the block before, and its seals. The genesis has no seals.
-    - ``offset``: the offset in the log after the record that closed the block's round.
-    - ``log_id``: the id of the log's topic, for which the offset is valid; empty for other logs.
-    - ``reconfigurations``: all reconfigurations before the block. They prove who certified it.
-    - ``last_record``: the SHA-256 of the record before ``offset``, or empty. It shows whether Kafka has lost the end of
-      the log, and has filled these offsets with other records.
+    Attributes:
+        block: The certified block, with its body.
+        parent: The header of the block before.
+        certificate: The seals on ``parent``. The genesis has none.
+        core: The core state after the block's round.
+        offset: The offset in the log after the record that closed this round.
+        log_id: The id of the log's topic, for which the offset is valid; empty for other logs.
+        reconfigurations: All reconfigurations before the block. They prove which validators certified it.
+        last_record: The SHA-256 of the record before ``offset``, or empty. It shows whether Kafka has lost the end of
+            the log, and has filled these offsets with other records.
     """
 
     block: Block
@@ -63,20 +66,30 @@ def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
 
     The checkpoint can come from any source, because everything in it except the offset is checked.
 
-    **Raises** VerificationError if the checkpoint is not proved by quorums of the validators in force.
+    Raises:
+        VerificationError: The checkpoint is not proved by quorums of the validators in force.
     """
     parent = CertifiedHeader(checkpoint.parent, checkpoint.certificate)
     block = checkpoint.block
-    headers = (*checkpoint.reconfigurations, *([parent] if block.height > 1 else []), block.certified_header)
-    known = extend(genesis, get_chain_id(genesis), (), headers)
+
+    headers = list(checkpoint.reconfigurations)
+    if block.height > 1:  # the genesis has no certificate
+        headers.append(parent)
+    headers.append(block.certified_header)
+
+    known = extend(genesis, get_chain_id(genesis), known=(), items=headers)
     return build_closed_state(genesis, known, parent, block, checkpoint.core)
 
 
 class CheckpointKeeper:
     """Remembers the newest checkpoints of a log that is being read. ``take`` must get every step.
 
-    ``last`` is the checkpoint of the newest certified block, and ``newest`` the newest checkpoint whose next block is
-    certified too. Each is None if there is none.
+    Args:
+        log_id: The id of the log's topic, for which the offsets are valid.
+
+    Attributes:
+        last: The checkpoint of the newest certified block, or None.
+        newest: The newest checkpoint whose next block is certified too, or None.
     """
 
     def __init__(self, log_id: bytes = b"") -> None:
@@ -87,10 +100,10 @@ class CheckpointKeeper:
 
     def take(self, step: Step, offset: int) -> None:
         """Process a step of the log. ``offset`` is the offset after its record."""
+        # One seal can certify a block and close the next round. So the block comes first, while its round is known.
         if step.committed is not None:
-            built = self._build(step.committed)
             self.newest = self.last
-            self.last = built
+            self.last = self._build(step.committed)
         if step.is_recovery:
             self.last = None  # the log lacks the records between that checkpoint and the next block
         if step.closed is not None:
@@ -99,53 +112,87 @@ class CheckpointKeeper:
     def _build(self, block: Block) -> Checkpoint | None:
         if self._closed is None:  # reading began after this round had closed
             return None
+
         step, offset = self._closed
         state = step.after
-        head = state.head
-        last = hashlib.sha256(step.record).digest()
         return Checkpoint(
-            block, head.header, head.certificate, state.core, offset, self._log_id, state.reconfigurations, last
+            block=block,
+            parent=state.head.header,
+            certificate=state.head.certificate,
+            core=state.core,
+            offset=offset,
+            log_id=self._log_id,
+            reconfigurations=state.reconfigurations,
+            last_record=hashlib.sha256(step.record).digest(),
+        )
+
+
+@dataclasses.dataclass(frozen=True)
+class _Lock:
+    """A locked round that is encoded only on demand, because a node that catches up needs only the last one."""
+
+    closed_state: ChainState
+    header: Header
+    body: Body
+    readys: tuple[Ready, ...]
+
+    @functools.cached_property
+    def encoded(self) -> LockedRound:
+        """The round without its certificate."""
+        return LockedRound(
+            reconfigurations=self.closed_state.reconfigurations,
+            parent=self.closed_state.head.certified_header,
+            header=self.header,
+            readys=self.readys,
+            body=encode(self.body),
+            core=encode(self.closed_state.core),
         )
 
 
 class LockKeeper:
     """Remembers the newest locked round of a log that is being read (CHAIN-22). ``take`` must get every step.
 
-    ``state`` is the one from which the log is read.
+    Args:
+        state: The state from which the log is read.
+
+    Attributes:
+        progress: The ``progress`` of the newest round. Reading it encodes nothing.
     """
 
     def __init__(self, state: ChainState) -> None:
-        self._closed = state
-        self._readys: dict[bytes, Ready] = {}
-        self._newest: Callable[[], LockedRound] | None = None
-        self._encoded: tuple[bytes, Callable[[], tuple[bytes, bytes]]] | None = None
         self.progress = (0, True)
-        """The ``progress`` of the newest round."""
+        self._closed_state = state
+        self._readys: dict[bytes, Ready] = {}
+        self._lock: _Lock | None = None
+        self._certificate: tuple[Seal, ...] = ()
 
     def take(self, step: Step) -> None:
         """Process a valid step of the log."""
         if step.committed is not None:
-            self._keep(step.committed.header, step.committed.body, step.committed.certificate)
-        if step.closed is not None:
-            self._closed = step.after
-            self._readys = {}
-        elif step.record[0] == get_record_type(Ready) and isinstance(ready := decode_record(step.record), Ready):
-            self._readys[ready.validator] = ready
-            if step.after.closed is not None and (locked := step.after.closed.locked) is not None:
-                self._keep(locked.header, locked.body, ())
+            self._remember(step.committed.header, step.committed.body, step.committed.certificate)
 
-    def _keep(self, header: Header, body: Body, certificate: tuple[Seal, ...]) -> None:
-        """Remember a round without encoding it, because a node that catches up needs only the last one."""
-        closed = self._closed
+        if step.closed is not None:
+            self._closed_state = step.after
+            self._readys = {}
+        elif step.record[0] == get_record_type(Ready):
+            ready = decode(Ready, step.record, start=1)
+            self._readys[ready.validator] = ready
+            locked = None if step.after.closed is None else step.after.closed.locked
+            if locked is not None:
+                self._remember(locked.header, locked.body, certificate=())
+
+    def _remember(self, header: Header, body: Body, certificate: tuple[Seal, ...]) -> None:
         digest = compute_header_digest(header)
         readys = tuple(ready for _, ready in sorted(self._readys.items()) if ready.header == digest)
-        parent = closed.head.certified_header
-        if self._encoded is None or self._encoded[0] != digest:  # a round is kept when locked, and when certified
-            self._encoded = (digest, functools.cache(lambda: (encode(body), encode(closed.core))))
-        encoded = self._encoded[1]
-        self._newest = lambda: LockedRound(closed.reconfigurations, parent, header, readys, *encoded(), certificate)
+
+        # A round comes here when it is locked, and again when it is certified. It is encoded only once.
+        if self._lock is None or (self._lock.header, self._lock.readys) != (header, readys):
+            self._lock = _Lock(self._closed_state, header, body, readys)
+        self._certificate = certificate
         self.progress = (header.height, bool(certificate))
 
     def build(self) -> LockedRound | None:
         """Return the newest round that was locked, with its certificate if it has one. Return None if there is none."""
-        return None if self._newest is None else self._newest()
+        if self._lock is None:
+            return None
+        return dataclasses.replace(self._lock.encoded, certificate=self._certificate)

@@ -23,10 +23,11 @@ from flobc.protocol.roles.duty_types import Duty, OpenBoxes, Publish
 class MaskingRole:
     """What a validator's process remembers for secure aggregation.
 
-    - ``masking_key``: its public masking key.
-    - ``endorsed``: the height and the digest of the last list that it endorsed.
-    - ``shares``: its shares for the last certified list.
-    - ``announced``: each trainer's newest MaskingKey, which the log may still need.
+    Attributes:
+        masking_key: Its public masking key.
+        endorsed: The height and the digest of the last list that it endorsed.
+        shares: Its shares for the last certified list.
+        announced: Each trainer's newest MaskingKey, which the log may still need.
     """
 
     masking_key: bytes = b""
@@ -51,9 +52,10 @@ def may_mask(state: ChainState, trainer: bytes, masking_key: bytes) -> bool:
 
 def on_announced(role: MaskingRole, state: ChainState, record: MaskingKey) -> MaskingRole:
     """Return the role after a trainer's MaskingKey arrived. Only each trainer's newest genuine one is kept."""
-    held = role.announced.get(record.member)
-    if record == held or (held is not None and record.height < held.height):
+    newest = role.announced.get(record.member)
+    if record == newest or (newest is not None and record.height < newest.height):
         return role
+
     is_trainer = record.chain == state.chain and record.member in state.core.trainers
     if not (is_trainer and is_valid_public_key(record.key) and verify_message(record)):
         return role
@@ -68,7 +70,8 @@ def on_endorsed(role: MaskingRole, record: Endorsement) -> MaskingRole:
 
 def may_endorse(role: MaskingRole, height: int, masked: MaskedList) -> bool:
     """Return whether a validator's process has endorsed no other list of this height or a later one (MASK-9)."""
-    return height > role.endorsed[0] or (height, masked.digest) == role.endorsed
+    endorsed_height, _ = role.endorsed
+    return height > endorsed_height or (height, masked.digest) == role.endorsed
 
 
 def holds_key(role: MaskingRole, validator: bytes, masked: MaskedList) -> bool:
@@ -80,12 +83,17 @@ def get_masking_duties(role: MaskingRole, state: ChainState, validator: bytes) -
     """Return a validator's duties to write masking keys to the log, to endorse a list, and to help open its sum."""
     if state.core.cohort is None:
         return []
-    own = find_announcement(state, validator, role.masking_key)
-    due = own or next((item for item in role.announced.values() if is_announceable(state, item)), None)
-    duties: list[Duty] = [] if due is None else [Publish(due)]
+
+    duties: list[Duty] = []
+    announcement = _find_due_announcement(role, state, validator)
+    if announcement is not None:
+        duties.append(Publish(announcement))
+
     scoring = state.scoring
-    if scoring is None or (masked := scoring.masked) is None or not holds_key(role, validator, masked):
+    if scoring is None or scoring.masked is None or not holds_key(role, validator, scoring.masked):
         return duties
+
+    masked = scoring.masked
     if not is_certified(state, masked):
         if validator not in masked.endorsers and may_endorse(role, scoring.height, masked):
             duties.append(Publish(Endorsement(state.chain, validator, scoring.height, masked.digest)))
@@ -96,10 +104,26 @@ def get_masking_duties(role: MaskingRole, state: ChainState, validator: bytes) -
     return duties
 
 
+def _find_due_announcement(role: MaskingRole, state: ChainState, validator: bytes) -> MaskingKey | None:
+    """Return the next masking key that the log lacks: the validator's own, or else a trainer's."""
+    own = find_announcement(state, validator, role.masking_key)
+    if own is not None:
+        return own
+    return next((record for record in role.announced.values() if is_announceable(state, record)), None)
+
+
 def build_seed_shares(duty: OpenBoxes, validator: bytes, masking: Identity, boxes: Sequence[bytes]) -> SeedShares:
-    """Return a validator's unsigned shares for a certified list. ``boxes`` has each listed update's first chunk."""
+    """Return a validator's unsigned shares for a certified list (MASK-10).
+
+    Args:
+        duty: The list to open.
+        validator: The validator's public signing key.
+        masking: The private masking key of its process.
+        boxes: The first chunk of each listed update, in the order of the list.
+    """
     masked = duty.masked
     party = Party(validator, masking, duty.base, masked.cohort)
+
     items = []
     for header, chunk in zip(masked.headers.values(), boxes, strict=True):
         item = open_box(party, header.trainer, chunk, masked.headers)

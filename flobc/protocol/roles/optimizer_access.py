@@ -1,4 +1,4 @@
-"""Who may fetch the state of the server optimiser from a validator (PRIV-19).
+"""Which nodes may fetch the state of the server optimiser from a validator (PRIV-19).
 
 The moments and the residual of two blocks give the exact weighted mean of a round's updates. With most codecs, the
 models give the same mean. An update of the codecs ``sign`` and ``sparse``, however, has only one or two magnitudes in
@@ -29,7 +29,9 @@ def list_public_vectors(params: ChainParams, header: Header) -> tuple[bytes, ...
     """Return the digests of a block's vectors that anyone may read: the model, and perhaps the optimiser's state."""
     if params.payloads == "open":
         return header.vectors
-    return header.model, *(() if is_optimizer_state_private(params) else header.optimizer.vectors)
+    if is_optimizer_state_private(params):
+        return (header.model,)
+    return header.model, *header.optimizer.vectors
 
 
 def build_credential(identity: Identity, chain: bytes, digest: bytes) -> bytes:

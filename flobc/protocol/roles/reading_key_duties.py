@@ -19,34 +19,43 @@ def find_due_number(state: ChainState, validator: bytes, newest: bytes) -> int |
     ``newest`` is the newest reading key whose private key the validator has. If it is not the announced one, the
     validator has lost its keys, and announces a new one at once.
     """
-    entries = state.core.reading_keys.get(validator, ())
     if state.params.payloads != "encrypted":
         return None
+    entries = state.core.reading_keys.get(validator, ())
     if not entries:
         return get_next_number(state, validator)
+
     height = state.core.height
     last = entries[-1]
     if last.from_height > height or len(entries) == MAX_READING_KEYS:
         return None
-    window = height - get_oldest_base(state.params.sync, height)
+
     # All validators change at the same heights, because each change begins a new session for every trainer (PRIV-2).
-    is_old = height - height % KEY_BLOCKS > last.from_height and height - last.from_height >= window
-    return last.number + 1 if is_old or last.key != newest else None
+    is_from_earlier_period = last.from_height < height - height % KEY_BLOCKS
+    covers_all_bases = last.from_height <= get_oldest_base(state.params.sync, height)
+    is_lost = last.key != newest
+    if (is_from_earlier_period and covers_all_bases) or is_lost:
+        return last.number + 1
+    return None
 
 
 def get_reading_duties(state: ChainState, validator: bytes, newest: bytes, forgotten: int) -> list[Duty]:
     """Return the duties to announce a reading key, and to carry out and confirm requests to forget updates.
 
-    ``newest`` is described at ``find_due_number``. ``forgotten`` is the number of the newest request that the validator
-    has carried out since its start. After a restart, it carries out all requests again, because its secrets may have
-    been restored from a backup.
+    Args:
+        state: The chain's newest state.
+        validator: The public key of a validator that is in force or incoming.
+        newest: The newest reading key whose private key it has.
+        forgotten: The number of the newest request that it has carried out since its start. After a restart, it carries
+            out all requests again, because its secrets may have been restored from a backup.
     """
     duties: list[Duty] = []
     number = find_due_number(state, validator, newest)
     if number is not None:
-        duties.append(Publish(ReadingKey(state.chain, validator, number, b"")))
+        duties.append(Publish(ReadingKey(state.chain, validator, number, key=b"")))
     if validator not in state.validators:  # an incoming validator has nothing to forget
         return duties
+
     request = find_due_request(state, validator)
     confirmed = state.core.forgotten.get(validator, 0)
     if request > forgotten:

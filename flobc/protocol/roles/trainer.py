@@ -19,8 +19,13 @@ from flobc.protocol.sync_schemes import is_k_allowed
 class TrainerRole:
     """What a trainer remembers.
 
-    ``signed`` is the highest (base height, k) for which it ever signed a header, and ``updates`` its number of updates.
-    With secure aggregation, ``masking_key`` is the public key of its process, and ``examples`` its claim (MASK-2).
+    Attributes:
+        key: Its public signing key.
+        join: Its request for admission, if it may need one.
+        signed: The highest (base height, k) for which it ever signed a header.
+        updates: How many updates it has published (PRIV-16).
+        masking_key: With secure aggregation, the public masking key of its process (MASK-2).
+        examples: The number of examples that it claims when it announces this key.
     """
 
     key: bytes
@@ -63,11 +68,16 @@ def choose_residual(state: ChainState, headers: Sequence[UpdateHeader]) -> Updat
     last = headers[-1]
     core = state.core
     entry = core.trainers.get(last.trainer)
+
     if entry is not None and entry.last_used_base >= last.base_height:
         if last.k == 0:
             return last
-        known = ((header, core.known.get(build_identity_key(header))) for header in reversed(headers))
-        return next((header for header, seen in known if seen is not None and seen.accepted_height is not None), None)
+        for header in reversed(headers):
+            known = core.known.get(build_identity_key(header))
+            if known is not None and known.accepted_height is not None:
+                return header
+        return None
+
     is_decided = build_identity_key(last) in core.known and last.update_id not in core.pending
     return last if is_base_open(state, last.trainer, last.base_height) and not is_decided else None
 
@@ -77,7 +87,9 @@ def is_k_wanted(params: ChainParams, k: int) -> bool:
 
     Each private update costs as much of the privacy budget as any other. So there is only one per base (PRIV-17).
     """
-    return is_k_allowed(params.sync, k) and not (k and params.privacy.noise)
+    if params.privacy.noise:
+        return k == 0
+    return is_k_allowed(params.sync, k)
 
 
 def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
@@ -87,15 +99,24 @@ def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
     the trainer waits, because the ledger has lost its data and is still catching up (ROUND-2).
     """
     entry = state.core.trainers.get(role.key)
-    if entry is None or (state.core.cohort is not None and not may_mask(state, role.key, role.masking_key)):
-        # A newcomer announces its key at once, because the block that shows its admission may need this key.
-        announcement = find_announcement(state, role.key, role.masking_key, role.examples)
-        return tuple(Publish(item) for item in (role.join if entry is None else None, announcement) if item is not None)
+    if entry is None:
+        # A newcomer announces its masking key at once, because the block that shows its admission may need this key.
+        join = () if role.join is None else (Publish(role.join),)
+        return join + _get_announcing_duties(role, state)
+    if state.core.cohort is not None and not may_mask(state, role.key, role.masking_key):
+        return _get_announcing_duties(role, state)
+
     base = state.height
     signed_base, signed_k = role.signed
     if base <= entry.last_used_base or base < signed_base or not is_in_sample(state.core.samples, role.key, base):
         return ()
+
     k = signed_k + 1 if base == signed_base else 0
     if not is_k_wanted(state.params, k):
         return ()
-    return (Train(base, state.head.header.model, k, max(role.updates, entry.updates) + 1),)
+    return (Train(base, state.head.header.model, k, updates=max(role.updates, entry.updates) + 1),)
+
+
+def _get_announcing_duties(role: TrainerRole, state: ChainState) -> tuple[Publish, ...]:
+    announcement = find_announcement(state, role.key, role.masking_key, role.examples)
+    return () if announcement is None else (Publish(announcement),)

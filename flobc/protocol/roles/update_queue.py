@@ -36,11 +36,13 @@ def is_open(state: ChainState, header: UpdateHeader) -> bool:
 class UpdateQueue:
     """The updates with a complete payload. All attributes are by update id.
 
-    - ``headers``: all of them, in the order of their arrival.
-    - ``unscored``: those that wait for a scoring job.
-    - ``votes``: the validator's votes.
-    - ``unlogged``: the times in ms of the votes that the log lacks and can still count, oldest first; see ``compare``.
-    - ``unlisted``: the same, for the updates that the log lacks too.
+    Attributes:
+        headers: All of them, in the order of their arrival.
+        unscored: Those that wait for a scoring job.
+        votes: The validator's votes.
+        unlogged: The times in ms of the votes that the log lacks and can still count, oldest first. Call ``compare``
+            before reading it.
+        unlisted: The same, for the updates that the log lacks too.
     """
 
     def __init__(self) -> None:
@@ -49,9 +51,12 @@ class UpdateQueue:
         self.votes: dict[bytes, Vote] = {}
         self.unlogged: dict[bytes, int] = {}
         self.unlisted: dict[bytes, int] = {}
+
         self._by_trainer: dict[bytes, dict[tuple[int, int], UpdateHeader]] = {}
         self._arrivals: dict[bytes, int] = {}
         self._counter = itertools.count()
+
+        # What ``compare`` still has to look at, and the pending updates with which it compared all other votes.
         self._uncompared: dict[bytes, int] = {}
         self._compared_with: object = None
         self._unlisted_trainers: set[bytes] = set()
@@ -59,7 +64,8 @@ class UpdateQueue:
     def add(self, header: UpdateHeader) -> None:
         """Add an update whose identity is new."""
         update = header.update_id
-        self.headers[update] = self.unscored[update] = header
+        self.headers[update] = header
+        self.unscored[update] = header
         self._arrivals[update] = next(self._counter)
         self._by_trainer.setdefault(header.trainer, {})[header.base_height, header.k] = header
 
@@ -91,21 +97,23 @@ class UpdateQueue:
     def compare(self, state: ChainState, validator: bytes) -> None:
         """Bring ``unlogged`` and ``unlisted`` up to date with the log."""
         pending = state.core.pending
-        if pending is not self._compared_with:
+        if pending is not self._compared_with:  # states are immutable, so only another object can differ
             self._compared_with = pending
             self._uncompared = self.unlogged | self._uncompared
             self.unlogged = {}
             self.unlisted = {}
             self._unlisted_trainers = set()
+
         for update, voted_ms in self._uncompared.items():
             header = self.headers.get(update)
-            if header is None:
+            if header is None:  # it was dropped meanwhile
                 continue
             if update in pending:
                 if validator not in pending[update].votes:
                     self.unlogged[update] = voted_ms
             elif is_open(state, header):
-                self.unlogged[update] = self.unlisted[update] = voted_ms
+                self.unlogged[update] = voted_ms
+                self.unlisted[update] = voted_ms
                 self._unlisted_trainers.add(header.trainer)
         self._uncompared = {}
 
@@ -118,21 +126,27 @@ class UpdateQueue:
         sync = state.params.sync
         if len(state.core.pending) + len(self.unlisted) < sync.min_updates:
             return False
+
+        # Most calls end with this estimate, which does not have to look at each update.
         listed = state.listed_view
         target = get_target(sync, listed)
-        most = len(listed.decided_trainers) + len(self._unlisted_trainers)
-        if listed.active and (target is None or most < target):  # most calls end here
+        max_finished = len(listed.decided_trainers) + len(self._unlisted_trainers)
+        if listed.active and (target is None or max_finished < target):
             return False
+
         headers = [item.header for item in state.core.pending.values()]
         headers += [self.headers[update] for update in self.unlisted]
         return decide(sync, build_round_view(state, headers)) is not None
 
     def drop_closed(self, state: ChainState) -> None:
         """Drop the updates that no open or future round can use."""
-        for header in [header for header in self.headers.values() if not is_open(state, header)]:
+        closed = [header for header in self.headers.values() if not is_open(state, header)]
+        for header in closed:
             update = header.update_id
-            del self.headers[update], self._arrivals[update]
+            del self.headers[update]
+            del self._arrivals[update]
             del self._by_trainer[header.trainer][header.base_height, header.k]
             self.unscored.pop(update, None)
             self.votes.pop(update, None)
+
         self._compared_with = None

@@ -54,6 +54,7 @@ from flobc.protocol.messages import (
     read_record,
     verify_message,
 )
+from flobc.protocol.parameter_fields import divide_up
 from flobc.protocol.roles.duty_types import (
     Aggregate,
     Assess,
@@ -77,19 +78,21 @@ MAX_PRESENCES = 100
 class ValidatorRole:
     """What a validator remembers: its own results, which the log may not contain yet.
 
-    - ``bases``: its evaluations of certified models, by height.
-    - ``updates``: the updates with a complete payload, and its votes on them. This part changes in place.
-    - ``measurements``: its newest measurement for joint scoring, by (height, number of the pass).
-    - ``results``: the result of its aggregation, by height.
-    - ``expired``: its expired timers, as (height, step).
-    - ``evidence``: conflicting records that it found, by update identity or sealing key.
-    - ``stray_seals``: other validators' seals that the chain did not count.
-    - ``seal``: the last seal that it stored durably.
-    - ``reading_key``: the newest reading key whose private key it has; empty if there is none yet. It is None if the
-      validator reads with its signing key only (PRIV-7).
-    - ``forgotten``: the number up to which it has carried out requests to forget updates (PRIV-10).
-    - ``presences``: each trainer's newest Presence, which the log may still need (SYNC-26).
-    - ``masking``: what it remembers for secure aggregation.
+    Attributes:
+        key: Its public signing key.
+        bases: Its evaluations of certified models, by height.
+        updates: The updates with a complete payload, and its votes on them. This part changes in place.
+        measurements: Its newest measurement for joint scoring, by (height, number of the pass).
+        results: The result of its aggregation, by height.
+        expired: Its expired timers, as (height, step).
+        evidence: Conflicting records that it found, by update identity or sealing key.
+        stray_seals: Other validators' seals that the chain did not count.
+        seal: The last seal that it stored durably.
+        reading_key: The newest reading key whose private key it has; empty if there is none yet. It is None if the
+            validator reads with its signing key only (PRIV-7).
+        forgotten: The number up to which it has carried out requests to forget updates (PRIV-10).
+        presences: Each trainer's newest Presence, which the log may still need (SYNC-26).
+        masking: What it remembers for secure aggregation.
     """
 
     key: bytes
@@ -129,20 +132,24 @@ def on_payloads_complete(role: ValidatorRole, state: ChainState, headers: Iterab
     for header in headers:
         if header.trainer not in state.core.trainers or not is_well_formed(state, header):
             continue
-        other = role.updates.get_updates_of(header.trainer).get((header.base_height, header.k))
-        if other is None:
+
+        earlier = role.updates.get_updates_of(header.trainer).get((header.base_height, header.k))
+        if earlier is None:
             if is_open(state, header):
                 role.updates.add(header)
-        elif (identity := build_identity_key(header)) not in role.evidence and is_equivocation(other, header):
-            evidence = build_evidence(encode_record(other), encode_record(header))
+            continue
+
+        identity = build_identity_key(header)
+        if identity not in role.evidence and is_equivocation(earlier, header):
+            evidence = build_evidence(encode_record(earlier), encode_record(header))
             role = replace(role, evidence={**role.evidence, identity: evidence})
     return role
 
 
 def on_presence(role: ValidatorRole, state: ChainState, record: Presence) -> ValidatorRole:
     """Return the role after a Presence arrived. Only each trainer's newest genuine one is kept (SYNC-26)."""
-    held = role.presences.get(record.trainer)
-    if held is not None and (record.height, record.number) <= (held.height, held.number):
+    newest = role.presences.get(record.trainer)
+    if newest is not None and (record.height, record.number) <= (newest.height, newest.number):
         return role
     if record.chain != state.chain or not is_newest_presence(state, record) or not verify_message(record):
         return role
@@ -158,14 +165,20 @@ def on_record_refused(role: ValidatorRole, state: ChainState, record: bytes) -> 
     seal = read_record(record)
     if not isinstance(seal, Seal) or seal.validator not in state.validators or not verify_message(seal):
         return role
-    counted = [*(state.closed.seals.values() if state.closed is not None else ()), *state.head.certificate]
-    stray = role.stray_seals.get(seal.validator)
-    conflict = next((item for item in (*counted, stray) if item is not None and is_equivocation(item, seal)), None)
+
+    earlier = [] if state.closed is None else list(state.closed.seals.values())
+    earlier += state.head.certificate
+    if seal.validator in role.stray_seals:
+        earlier.append(role.stray_seals[seal.validator])
+
+    conflict = next((other for other in earlier if is_equivocation(other, seal)), None)
     if conflict is None:
         return replace(role, stray_seals={**role.stray_seals, seal.validator: seal})
     if seal.validator in role.evidence:
         return role
-    return replace(role, evidence={**role.evidence, seal.validator: build_evidence(encode_record(conflict), record)})
+
+    evidence = build_evidence(encode_record(conflict), record)
+    return replace(role, evidence={**role.evidence, seal.validator: evidence})
 
 
 def on_evaluated(role: ValidatorRole, base: BaseEvaluation) -> ValidatorRole:
@@ -199,15 +212,21 @@ def on_recovered(role: ValidatorRole) -> ValidatorRole:
 
 def on_timer_expired(role: ValidatorRole, height: int, step: int) -> ValidatorRole:
     """Return the role after the validator's timer for a step expired."""
-    kept = tuple(item for item in role.expired if item[0] >= height)
+    kept = [(timer_height, timer_step) for timer_height, timer_step in role.expired if timer_height >= height]
     return replace(role, expired=(*kept, (height, step)))
 
 
 def build_role(genesis: Genesis, key: bytes, sealed: Seal | None) -> ValidatorRole:
-    """Return the role with which a validator starts on this chain. ``sealed`` is the last seal in its store.
+    """Return the role with which a validator starts.
 
-    **Raises** UsageError if this seal belongs to another chain. The store has room for one seal, so the validator could
-    not remember what it sealed there (ROUND-15).
+    Args:
+        genesis: The genesis of the chain on which it starts.
+        key: Its public signing key.
+        sealed: The last seal in its store, if any.
+
+    Raises:
+        UsageError: This seal belongs to another chain. The store has room for one seal, so the validator could not
+            remember what it sealed there (ROUND-15).
     """
     chain = get_chain_id(genesis)
     if sealed is not None and sealed.chain != chain:
@@ -240,13 +259,11 @@ def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     relative to this evaluation.
     """
     role.updates.drop_closed(state)
+
+    sync = state.params.sync
     return replace(
         role,
-        bases={
-            height: item
-            for height, item in role.bases.items()
-            if is_base_allowed(state.params.sync, height, state.height)
-        },
+        bases={height: base for height, base in role.bases.items() if is_base_allowed(sync, height, state.height)},
         evidence={key: item for key, item in role.evidence.items() if _is_evidence_due(state, item)},
         presences={key: item for key, item in role.presences.items() if is_newest_presence(state, item)},
     )
@@ -258,15 +275,19 @@ def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     if _may_vote(role, state):
         duties += [Publish(item) for _, item in sorted(role.evidence.items()) if _is_evidence_due(state, item)]
         duties += get_masking_duties(role.masking, state, role.key)
+
     if role.key in state.validators:
         if state.scoring is not None:
             duties += _get_assessing_duties(role, state, state.scoring)
         if state.closed is not None:
             duties += _get_sealing_duties(role, state, state.closed)
+
     if state.height not in role.bases and takes_part(state, role.key):
         duties.append(EvaluateBase(state.height, state.head.header.model))
+
     # A validator that has restarted, or was slower than the others, lacks the evaluations of earlier models.
-    if missing := state.core.base_models.keys() - role.bases.keys() - {state.height}:
+    missing = state.core.base_models.keys() - role.bases.keys() - {state.height}
+    if missing:
         needed = missing.intersection(header.base_height for header in role.updates.unscored.values())
         duties += [EvaluateBase(height, state.core.base_models[height]) for height in sorted(needed)]
     return duties
@@ -292,7 +313,22 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
     """
     if not _may_vote(role, state):
         return
+
     later: dict[bytes, list[ScoreUpdate]] = {}
+    for duty in _list_scorable(role, state):
+        trainer = duty.header.trainer
+        if trainer in later:
+            later[trainer].append(duty)
+        else:
+            later[trainer] = []
+            yield duty
+
+    for turn in zip_longest(*later.values()):
+        yield from (duty for duty in turn if duty is not None)
+
+
+def _list_scorable(role: ValidatorRole, state: ChainState) -> Iterator[ScoreUpdate]:
+    """Yield a duty for each unscored update that is still open, and whose base the validator has evaluated."""
     recipients: dict[int, tuple[bytes, ...]] = {}
     for update, header in role.updates.unscored.items():
         base = role.bases.get(header.base_height)
@@ -300,19 +336,19 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
             base = role.bases.get(state.height)  # the check of a payload needs no model
         if base is None or not is_open(state, header):
             continue
-        exceeds = exceeds_norm_bound(state, header)
-        unit_loss = base.report.loss if state.core.initial_loss is None else state.core.initial_loss
+
         if state.params.payloads == "encrypted" and header.base_height not in recipients:
             recipients[header.base_height] = get_recipients(state, header.base_height)
-        readers = recipients.get(header.base_height, ())
-        duty = ScoreUpdate(update, header, base, state.params.scoring, exceeds, unit_loss, readers)
-        if header.trainer in later:
-            later[header.trainer].append(duty)
-        else:
-            later[header.trainer] = []
-            yield duty
-    for turn in zip_longest(*later.values()):
-        yield from (duty for duty in turn if duty is not None)
+
+        yield ScoreUpdate(
+            update=update,
+            header=header,
+            base=base,
+            scoring=state.params.scoring,
+            exceeds_norm_bound=exceeds_norm_bound(state, header),
+            unit_loss=base.report.loss if state.core.initial_loss is None else state.core.initial_loss,
+            recipients=recipients.get(header.base_height, ()),
+        )
 
 
 def find_turn(state: ChainState, key: bytes) -> int:
@@ -320,10 +356,13 @@ def find_turn(state: ChainState, key: bytes) -> int:
 
     Those that sealed the newest block come first, because they are known to run. Each round, another of them begins.
     """
-    voters = [each for each in state.validators if each not in state.core.muted]
+    voters = [validator for validator in state.validators if validator not in state.core.muted]
     sealers = [seal.validator for seal in state.head.certificate if seal.validator in voters]
     first = state.height % len(sealers) if sealers else 0
-    return list(dict.fromkeys((*sealers[first:], *sealers[:first], *voters, key))).index(key)
+
+    order = sealers[first:] + sealers[:first]
+    order += [validator for validator in voters if validator not in sealers]
+    return order.index(key) if key in order else len(order)
 
 
 def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True) -> bool:
@@ -332,8 +371,10 @@ def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True)
     Until then, votes can wait a little, so that a validator signs one batch for many. They are due after a deadline,
     and if the round would close with the updates in the log. A validator that ``lists`` updates also counts its own.
     """
-    if state.core.step > 0 or (state.core.height + 1, state.core.step) in role.expired or state.lacks_only_votes:
+    is_past_deadline = state.core.step > 0 or (state.core.height + 1, state.core.step) in role.expired
+    if is_past_deadline or state.lacks_only_votes:
         return True
+
     role.updates.compare(state, role.key)
     return lists and role.updates.completes_round(state)
 
@@ -341,17 +382,26 @@ def are_votes_due(role: ValidatorRole, state: ChainState, *, lists: bool = True)
 def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = True, lists: bool = True) -> list[Duty]:
     """Return the duties that follow scoring: publish votes and presences, change the reading key, run the timers.
 
-    Votes are published only if ``may_vote`` is set. ``build_vote_batch`` describes ``lists``.
+    Args:
+        role: What the validator remembers.
+        state: The chain's newest state.
+        may_vote: Whether votes are published now, or held for a later batch.
+        lists: Whether the batch may list updates that the log lacks (see ``build_vote_batch``).
     """
     if not _may_vote(role, state):
         return _get_incoming_duties(role, state)
+
+    duties: list[Duty] = []
     batch = build_vote_batch(role, state, lists=lists) if may_vote else None
-    duties: list[Duty] = [] if batch is None else [Publish(batch)]
+    if batch is not None:
+        duties.append(Publish(batch))
     if role.reading_key is not None:
         duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
-    due = (item for item in role.presences.values() if _is_presence_due(role, state, item))
-    presences = [Publish(item) for item in islice(due, MAX_PRESENCES)]
+
+    due = (record for record in role.presences.values() if _is_presence_due(role, state, record))
+    presences = [Publish(record) for record in islice(due, MAX_PRESENCES)]
     duties += presences
+
     if state.closed is None:
         duties += _get_timer_duties(role, state)
         # Answers that have arrived enter the log before the grace period ends.
@@ -364,17 +414,28 @@ def _is_presence_due(role: ValidatorRole, state: ChainState, record: Presence) -
     """Return whether to publish a Presence now. A trainer leaves only after its updates are decided (SYNC-26)."""
     if not is_applicable(state, record):
         return False
-    pending = state.core.pending
-    return not record.status.has_left or all(
-        is_decided(state, pending[header.update_id]) if header.update_id in pending else not is_open(state, header)
-        for header in role.updates.get_updates_of(record.trainer).values()
-    )
+    if not record.status.has_left:
+        return True
+    return all(_is_settled(state, header) for header in role.updates.get_updates_of(record.trainer).values())
+
+
+def _is_settled(state: ChainState, header: UpdateHeader) -> bool:
+    """Return whether an update needs no more votes, because it is decided or can no longer be."""
+    pending = state.core.pending.get(header.update_id)
+    if pending is None:
+        return not is_open(state, header)
+    return is_decided(state, pending)
+
+
+def _get_grace_ms(state: ChainState) -> int:
+    return divide_up(state.params.sync.round_timeout_ms, GRACE_DIVISOR)
 
 
 def _get_grace_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     height = state.core.height + 1
     if (height, GRACE_STEP) not in role.expired:
-        return [RunTimer(height, GRACE_STEP, -(-state.params.sync.round_timeout_ms // GRACE_DIVISOR))]
+        return [RunTimer(height, GRACE_STEP, _get_grace_ms(state))]
+
     is_done = role.key in state.core.grace_timeouts or role.key in state.core.muted
     return [] if is_done else [Publish(Timeout(state.chain, role.key, height, GRACE_STEP))]
 
@@ -384,7 +445,10 @@ def _get_incoming_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     scheduled = state.core.scheduled
     if scheduled is None or role.key not in state.incoming:
         return []
-    duties = [] if role.reading_key is None else get_reading_duties(state, role.key, role.reading_key, role.forgotten)
+
+    duties: list[Duty] = []
+    if role.reading_key is not None:
+        duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
     # Any recent model will do. If it had to be the newest, a chain with fast rounds would never add a validator.
     if role.bases and role.key not in state.core.approvals:
         duties.append(Publish(Approve(state.chain, role.key, scheduled.position, scheduled.plan)))
@@ -405,29 +469,32 @@ def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = Tr
     """Return an unsigned batch with the votes and the report that the log lacks, or None without votes (ROUND-5).
 
     If the validator ``lists`` updates, the batch has the headers that the log lacks. Otherwise it ends before the first
-    such update. So whoever lists the updates and leaves one out gets no vote on later ones either (ROUND-21).
+    such update. So a validator that leaves an update out of its list gets no vote on later ones either (ROUND-21).
     """
     if role.key in state.core.muted:
         return None
     role.updates.compare(state, role.key)
     pending = state.core.pending
+
     headers: list[UpdateHeader] = []
     votes: list[Vote] = []
-    named: set[bytes] = set()
+    named_lists: set[bytes] = set()
     # Votes are in the order in which payloads arrived. If a trainer could influence the order through its header, it
     # could place a copy before the original, and the copy would own the payload (ROUND-11).
     for vote in role.updates.list_unlogged():
         if vote.update in pending:
-            named.add(pending[vote.update].update_list)
+            named_lists.add(pending[vote.update].update_list)
         elif lists and len(headers) < MAX_LIST_LENGTH:
             headers.append(role.updates.headers[vote.update])
         else:
             break
+
         votes.append(vote)
-        if len(votes) == MAX_VOTES or len(named) == MAX_BALLOTS:
+        if len(votes) == MAX_VOTES or len(named_lists) == MAX_BALLOTS:
             break
     if not votes:
         return None
+
     base = role.bases.get(state.core.height)
     report = base.report if base is not None and role.key not in state.core.reports else None
     return VoteBatch(state.chain, role.key, report, tuple(headers), pack_votes(pending, headers, votes))
@@ -444,6 +511,7 @@ def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
 def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: ScoringRound) -> list[Duty]:
     if scoring.masked is not None or role.key in scoring.current.measurements or role.key in state.core.muted:
         return []
+
     measurement = role.measurements.get((scoring.height, scoring.number))
     if measurement is None:
         return [Assess(scoring, state.head.header, state.core.previous_model, state.configuration.training)]
@@ -451,16 +519,20 @@ def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: Scori
 
 
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRound) -> list[Duty]:
+    """Return the next step towards the certificate of a closed round: aggregate, publish a ready, or seal."""
     result = role.results.get(closed.height)
     if result is None and closed.locked is not None and _has_sealed(role, closed.locked.header):
         result = closed.locked.result  # it computed this before a restart, and the payloads may be gone since
     if result is None:
         return [Aggregate(closed)]
+
     if closed.locked is None:
         if role.key in closed.readys and closed.readys[role.key].result == result:
             return []
         digest = compute_header_digest(closed.build_proposal(result).header)
         return [Publish(Ready(state.chain, role.key, closed.height, digest, result))]
+
+    # A validator seals only a result that it computed itself, and never a second header at one height (ROUND-15).
     if closed.locked.result != result or role.key in closed.seals:
         return []
     digest = compute_header_digest(closed.locked.header)
@@ -474,19 +546,23 @@ def _has_sealed(role: ValidatorRole, header: Header) -> bool:
 
 
 def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
+    """Return the duty to run the timer of the current step or pass, or to publish that it has expired."""
     height = state.core.height + 1
     scoring = state.scoring
-    sync = state.params.sync
     step = state.core.step if scoring is None else get_timer_step(state, scoring)
     if step is None:
         return []
+
     if (height, step) in role.expired:
         counted = state.core.timeouts if scoring is None else scoring.timeouts
         if role.key in counted or role.key in state.core.muted:
             return []
         return [Publish(Timeout(state.chain, role.key, height, step))]
+
     if scoring is None:
-        duration_ms = get_timer_ms(sync, state.round_view)
+        duration_ms = get_timer_ms(state.params.sync, state.round_view)
+    elif scoring.masked is None:
+        duration_ms = _get_grace_ms(state)
     else:
-        duration_ms = -(-sync.round_timeout_ms // GRACE_DIVISOR) if scoring.masked is None else sync.round_timeout_ms
+        duration_ms = state.params.sync.round_timeout_ms
     return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]
