@@ -36,7 +36,8 @@ class Layout:
     ``[0, trained)`` are trained parameters, ``[trained, signed)`` running statistics, and ``[signed, size)`` running
     variances, which are never negative. The last ``head`` trained parameters are always encoded as ``int16`` (AGG-35).
 
-    **Raises** LocalProtocolError if these borders are out of order or there is no trained parameter.
+    Raises:
+        LocalProtocolError: These borders are out of order, or there is no trained parameter.
     """
 
     trained: int
@@ -69,19 +70,22 @@ class Layout:
 def check_model(values: npt.NDArray[np.floating[Any]], layout: Layout) -> Float32s:
     """Check ``values`` (float[D]) and return them as the first model of a chain (AGG-1).
 
-    **Raises** LocalProtocolError if a value is not finite or too large, or if a variance is negative.
+    Raises:
+        LocalProtocolError: The shape is wrong, a value is not finite or too large, or a variance is negative.
     """
     if values.shape != (layout.size,):
         raise LocalProtocolError("AGG-1", f"a model of {layout.size} values", f"shape {values.shape}")
     with np.errstate(over="ignore"):
         model = values.astype(np.float32)
-    outside = ~(np.abs(model) < LARGEST)
+
+    outside = ~(np.abs(model) < LARGEST)  # unlike >=, this also finds NaN
     outside[layout.signed :] |= model[layout.signed :] < 0
     if outside.any():
         first = int(np.argmax(outside))
         raise LocalProtocolError(
             "AGG-1", "finite values, and variances of at least 0", f"{model[first]:g} at coordinate {first}"
         )
+
     model[np.abs(model) < SMALLEST] = 0
     return model
 
@@ -135,7 +139,11 @@ class BaseModel:
     out: Float32s | None = None
 
     def build_sum(self, size: int) -> Sum:
-        """Return the sum of model and update. **Raises** LocalProtocolError unless ``out`` is float32[``size``]."""
+        """Return the ``Sum`` to which a decoder adds the update.
+
+        Raises:
+            LocalProtocolError: ``out`` is not float32[``size``].
+        """
         out = np.empty(size, np.float32) if self.out is None else self.out
         checked(out, np.float32, size, "out")
         return Sum(out, read_only(self.model), np.float32(2.0**-self.shift))
@@ -146,7 +154,12 @@ def build_candidate(
 ) -> Float32s:
     """Return ``model`` + 2^-``shift`` * ``update``, the model that validators evaluate to score an update (AGG-4).
 
-    Only trained parameters are scaled. The result is written to ``out`` if given.
+    Args:
+        model: The update's base, float32[D].
+        update: The decoded update, float32[D].
+        layout: Which coordinates are trained. Only these are scaled.
+        shift: How many times the update is halved.
+        out: The memory for the result, float32[D]. The default is a new array.
     """
     model = checked(model, np.float32, layout.size, "model")
     update = checked(update, np.float32, layout.size, "update")
@@ -165,10 +178,12 @@ def find_fault(values: Float32s) -> PayloadFault | None:
     """Return why ``values`` are not allowed in an update, or None if they are (AGG-2)."""
     if not _has_fault(values):
         return None
+
     finite = np.isfinite(values)
     if not finite.all():
         index = int(np.argmin(finite))
         return PayloadFault("non_finite", f"value {index} is {values[index]}, expected a number")
+
     size = np.abs(values)
     index = int(np.argmax((size >= LARGEST) | ((size < SMALLEST) & (size > 0))))
     return PayloadFault(
@@ -272,7 +287,8 @@ class UpdateSource(ABC):
 class ArraySource(UpdateSource):
     """Updates that are float32[D] arrays. They may be memory-mapped.
 
-    **Raises** LocalProtocolError if an array has another type or size.
+    Raises:
+        LocalProtocolError: An array has another type or size.
     """
 
     def __init__(self, arrays: Sequence[Float32s] | Float32s, size: int) -> None:
@@ -354,6 +370,7 @@ class UpdateRows:
         matrix = np.empty((len(order), self.layout.size), np.float32)
         for index, (start, stop) in enumerate(self.source.parts):
             np.stack(self.source.read(index, positions), out=matrix[:, start:stop])
+
         if self.clips_statistics:
             matrix[:, self.layout.trained :] = _winsorise(matrix[:, self.layout.trained :])
         matrix *= (self.discounts[order] / DISCOUNT_ONE).astype(np.float32)[:, None]
@@ -369,17 +386,23 @@ class UpdateRows:
 
         def read(index: int) -> None:
             start, stop = self.source.parts[index]
-            if sparse is not None and (entries := self.source.read_entries(index, self.positions)) is not None:
-                sparse(start, stop, entries)
-                return
+            if sparse is not None:
+                entries = self.source.read_entries(index, self.positions)
+                if entries is not None:
+                    sparse(start, stop, entries)
+                    return
+
             arrays = self.source.read(index, self.positions)
             trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
+
             statistics = trained
             border = self.layout.find_border(start, stop)
             if self.clips_statistics and arrays and border < stop:
                 clipped = _winsorise(np.stack([array[border - start :] for array in arrays]))
                 statistics = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border
-            work(start, stop, Addresses(trained, statistics))  # while the arrays exist
+
+            # An address does not keep its array alive, so the work must end before this function returns.
+            work(start, stop, Addresses(trained, statistics))
 
         for_each(range(len(self.source.parts)), read)
 
@@ -387,7 +410,8 @@ class UpdateRows:
 def check_weights(weights: Sequence[int], discounts: Sequence[int], count: int) -> None:
     """Check that weights and discounts are valid for ``count`` updates.
 
-    **Raises** LocalProtocolError if a length, a range or the sum of the weights is wrong (AGG-5, AGG-6).
+    Raises:
+        LocalProtocolError: A length, a range or the sum of the weights is wrong (AGG-5, AGG-6).
     """
     if len(weights) != count or len(discounts) != count:
         raise LocalProtocolError(
@@ -395,12 +419,14 @@ def check_weights(weights: Sequence[int], discounts: Sequence[int], count: int) 
             f"one weight and one discount for each of {count} updates",
             f"{len(weights)} weights and {len(discounts)} discounts",
         )
+
     if any(weight < 0 for weight in weights) or sum(weights) > WEIGHT_ONE:
         raise LocalProtocolError(
             "AGG-5",
             f"weights from 0 that sum to at most {WEIGHT_ONE}",
             f"smallest {min(weights)}, sum {sum(weights)}",
         )
+
     if any(not 0 <= discount <= DISCOUNT_ONE for discount in discounts):
         raise LocalProtocolError(
             "AGG-6",
@@ -419,10 +445,19 @@ def tabulate(
 ) -> UpdateRows:
     """Return the rows of all ``updates`` with a positive weight (AGG-7).
 
-    **Raises** LocalProtocolError if an array, a weight or a discount is invalid.
+    Args:
+        updates: n vectors of float32[D].
+        weights: In units of 2^-20, with a sum of at most 2^20.
+        discounts: In units of 2^-16, each at most 2^16.
+        layout: Which coordinates are trained, and which are running statistics.
+        clips_statistics: Whether rules read the running statistics clipped to their median (AGG-16).
+
+    Raises:
+        LocalProtocolError: An array, a weight or a discount is invalid.
     """
     source = updates if isinstance(updates, UpdateSource) else ArraySource(updates, layout.size)
     check_weights(weights, discounts, len(source))
+
     taking_part = [position for position in range(len(source)) if weights[position] > 0]
     positions = sorted(taking_part, key=lambda position: discounts[position] != DISCOUNT_ONE)
     return UpdateRows(

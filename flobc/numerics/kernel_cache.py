@@ -35,6 +35,7 @@ def open_kernel_cache() -> Path | None:
     """Return the folder after checking its files, or None if it cannot be written."""
     sources = b"".join(path.read_bytes() for path in sorted(Path(__file__).parent.rglob("*.py")))
     name = Path("kernels", hashlib.sha256(sources).hexdigest()[:16])
+
     try:
         folder = get_cache() / name
         if not folder.exists():
@@ -46,6 +47,7 @@ def open_kernel_cache() -> Path | None:
             error,
         )
         return None
+
     atexit.register(_check_at_exit, folder)
     return folder
 
@@ -77,10 +79,14 @@ def _check_files(folder: Path) -> None:
     except (FileNotFoundError, ValueError):
         recorded = None
     actual = _compute_checksums(folder)  # after the list, so that no file is older than its entry
+
+    # Without a list, no file can be trusted.
     changed = _find_changed(recorded, actual) if isinstance(recorded, dict) else set(map(_get_kernel, actual))
-    for name in [name for name in actual if _get_kernel(name) in changed]:
-        (folder / name).unlink(missing_ok=True)
-        del actual[name]
+    for name in list(actual):
+        if _get_kernel(name) in changed:
+            (folder / name).unlink(missing_ok=True)
+            del actual[name]
+
     # Other processes may read the list meanwhile, so it is replaced in one step.
     with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:
         json.dump(actual, file)

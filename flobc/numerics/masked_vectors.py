@@ -74,21 +74,34 @@ class MaskedCoding:
     @cached_property
     def chunk_bytes(self) -> list[int]:
         """The size of each chunk."""
-        return [4 * (stop - start) - 2 * self._count_trained(at) for at, (start, stop) in enumerate(self._bounds)]
+        sizes = []
+        for index, (start, stop) in enumerate(self._bounds):
+            trained = self._count_trained(index)
+            sizes.append(2 * trained + 4 * (stop - start - trained))
+        return sizes
 
     def quantize(
         self, update: Float32s, exponents: Sequence[int], levels: int, noise: np.random.Generator
     ) -> Quantized:
-        """Clip a finite update (D,) to the ranges 2^``exponents``, and round it at random to this many ``levels``."""
+        """Clip an update to its ranges, and round it to integers.
+
+        Args:
+            update: Finite numbers, float32[D].
+            exponents: The range of segment i is 2^``exponents[i]``.
+            levels: The trainer's weight: the integer that stands for a whole range.
+            noise: Decides whether each number is rounded up or down.
+        """
         chunks = [bytearray(size_bytes) for size_bytes in self.chunk_bytes]
         largest = [0.0] * len(self.ends)
         clipped = 0
+
         for index, chunk in enumerate(chunks):
             for piece in self._list_pieces(index, chunk):
                 values = update[piece.coordinates]
                 bound = 2.0 ** exponents[piece.segment]
                 magnitude = max(float(values.max()), -float(values.min()))
                 largest[piece.segment] = max(largest[piece.segment], magnitude)
+
                 if magnitude > bound:
                     clipped += int(np.count_nonzero(np.abs(values) > bound))
                     values = values.clip(-bound, bound)
@@ -97,15 +110,25 @@ class MaskedCoding:
 
     def add(self, index: int, total: bytearray, other: bytes | bytearray, sign: int = 1) -> None:
         """Add the integers of ``other`` to those of chunk ``index`` in ``total``, or subtract them, with wrapping."""
+        operation = np.add if sign > 0 else np.subtract
         for own, others in zip(self._view(index, total), self._view(index, other), strict=True):
-            (np.add if sign > 0 else np.subtract)(own, others, out=own)
+            operation(own, others, out=own)
 
     def apply(self, index: int, total: bytearray, exponents: Sequence[int], factor: Fraction, model: Float32s) -> None:
-        """Add chunk ``index`` of an unmasked sum to ``model`` (D,). An integer stands for ``factor`` of its range."""
+        """Add one chunk of an unmasked sum to a model.
+
+        Args:
+            index: The number of the chunk.
+            total: Its integers, summed over all updates and without masks.
+            exponents: The range of segment i is 2^``exponents[i]``.
+            factor: The part of its range for which the integer 1 stands.
+            model: float32[D], which is changed in place.
+        """
         for piece in self._list_pieces(index, total):
             unit = math.ldexp(factor, exponents[piece.segment] - piece.extra_bits)
             moved = piece.integers * np.float64(unit)
             moved += model[piece.coordinates]
+
             is_variance = piece.coordinates.start >= self.layout.signed
             rounded = moved.clip(0 if is_variance else -LARGEST, LARGEST, out=moved).astype(np.float32)
             rounded[np.abs(rounded) < SMALLEST] = 0
@@ -125,6 +148,7 @@ class MaskedCoding:
         first, stop = self._bounds[index]
         border = first + self._count_trained(index)
         trained, statistics = self._view(index, chunk)
+
         start = first
         while start < stop:
             segment = bisect.bisect_right(self.ends, start)

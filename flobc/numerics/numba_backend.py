@@ -22,6 +22,7 @@ def build_dispatcher(function: Callable[..., Any]) -> Any:
     """Return numba's form of a kernel, which compiles it or loads it from the cache."""
     folder = open_kernel_cache()
     config: Any = numba.config
+
     # numba reads this setting when it decorates a function. Other users of numba in this process keep their folder.
     previous = config.CACHE_DIR
     config.CACHE_DIR = str(folder or previous)

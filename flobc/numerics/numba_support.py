@@ -42,7 +42,8 @@ class Kernel:
         if self._dispatcher is None:
             with _LOCK:
                 _load_backend()
-                self._dispatcher = self._dispatcher or _backend.build_dispatcher(self._function)
+                if self._dispatcher is None:  # another thread may have held the lock first
+                    self._dispatcher = _backend.build_dispatcher(self._function)
         return self._dispatcher
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:
@@ -110,7 +111,14 @@ def read_only(array: npt.NDArray[Scalar]) -> npt.NDArray[Scalar]:
 def checked(array: npt.NDArray[Any], dtype: type[Scalar], size: int, what: str) -> npt.NDArray[Scalar]:
     """Return ``array`` as a read-only vector for kernels.
 
-    **Raises** LocalProtocolError if it is not a contiguous vector of ``size`` numbers of type ``dtype``.
+    Args:
+        array: The array to check. It is not copied.
+        dtype: The type that its numbers must have.
+        size: The length that it must have.
+        what: Its name, for the message.
+
+    Raises:
+        LocalProtocolError: It is not a contiguous vector of this type and length.
     """
     if array.dtype != dtype or array.shape != (size,) or not array.flags.c_contiguous:
         layout = "contiguous" if array.flags.c_contiguous else "strided"

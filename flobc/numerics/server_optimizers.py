@@ -45,7 +45,7 @@ class OptimizerSpec:
 class Moments:
     """The state of a server optimiser after ``steps`` steps. Before the first step, it has no vectors.
 
-    **Shapes**: each vector is float32[D], like a model. It is 0 at the running statistics.
+    Each vector is float32[D], like a model. It is 0 at the running statistics.
     """
 
     steps: int = 0
@@ -57,38 +57,48 @@ def apply_optimizer(
 ) -> Moments:
     """Overwrite the plain ``model`` with the optimiser's result, and return the new moments (AGG-40 to AGG-44).
 
-    **Shapes**: ``parent`` and ``model`` float32[D].
+    ``momentum`` is FedAvgM (Hsu, Qi and Brown, arXiv 1909.06335). ``nesterov`` is the outer optimiser of DiLoCo
+    (Douillard and others, arXiv 2311.08105). ``adam`` and ``yogi`` are FedAdam and FedYogi (Reddi and others, ICLR
+    2021, arXiv 2003.00295, algorithm 2).
 
-    **Raises** LocalProtocolError if an array has another shape, or the number of moments is wrong.
+    Args:
+        optimizer: The server optimiser with its hyperparameters.
+        parent: The model before the round, float32[D].
+        model: The parent plus the round's aggregate, float32[D]. It receives the result.
+        moments: The optimiser's state after the last round. It is not changed.
+        layout: Which coordinates are trained. The others keep their value in ``model``.
 
-    **Source**: ``momentum`` is FedAvgM (Hsu, Qi and Brown, arXiv 1909.06335). ``nesterov`` is the outer optimiser of
-    DiLoCo (Douillard and others, arXiv 2311.08105). ``adam`` and ``yogi`` are FedAdam and FedYogi (Reddi and others,
-    ICLR 2021, arXiv 2003.00295, algorithm 2).
+    Raises:
+        LocalProtocolError: An array has another shape, or the number of moments is wrong.
     """
     count = MOMENTS[optimizer.name]
     if not count:
         return Moments()
+
     if len(moments.vectors) != (count if moments.steps else 0):
         actual = f"{len(moments.vectors)} after {moments.steps} steps"
         raise LocalProtocolError("AGG-44", f"{count} moments after the first step", actual)
     checked(model, np.float32, layout.size, "model")
     parent = checked(parent, np.float32, layout.size, "parent")
     old = [checked(vector, np.float32, layout.size, "moment") for vector in moments.vectors]
-    new = tuple(np.zeros(layout.size, np.float32) for _ in range(count))
+
     steps = moments.steps + 1
     factors = _compute_factors(optimizer, steps)
-    if count == 2 and not old and optimizer.formula == "reddi":
+    new = tuple(np.zeros(layout.size, np.float32) for _ in range(count))
+    if count == 2 and not old and optimizer.formula == "reddi":  # in the paper, the second moment starts at tau^2
         new[1][: layout.trained] = np.float32(optimizer.tau * optimizer.tau)
 
     def step(start: int, stop: int) -> None:
         parts = [vector[start:stop] for vector in new]
         for part, vector in zip(parts, old, strict=False):  # there are no old moments before the first step
             part[:] = vector[start:stop]
-        models = parent[start:stop], model[start:stop]
+
         if count == 1:
-            _step_with_momentum(*models, parts[0], factors, int(optimizer.name == "nesterov"))
+            is_nesterov = int(optimizer.name == "nesterov")
+            _step_with_momentum(parent[start:stop], model[start:stop], parts[0], factors, is_nesterov)
         else:
-            _step_adaptively(*models, (parts[0], parts[1]), factors, int(optimizer.name == "yogi"))
+            is_yogi = int(optimizer.name == "yogi")
+            _step_adaptively(parent[start:stop], model[start:stop], (parts[0], parts[1]), factors, is_yogi)
 
     for_each_range(layout.trained, step)
     return Moments(steps, new)
@@ -104,6 +114,7 @@ def _compute_factors(optimizer: OptimizerSpec, step: int) -> _Factors:
     tau = float(optimizer.tau)
     beta1 = float(optimizer.momentum)
     beta2 = float(optimizer.beta2)
+
     if optimizer.formula == "kingma" and MOMENTS[optimizer.name] == 2:
         root = math.sqrt(1 - _compute_power(beta2, step))
         return rate * root / (1 - _compute_power(beta1, step)), beta1, beta2, tau * root
@@ -153,6 +164,7 @@ def _step_adaptively(
     for i in range(len(model)):
         start = np.float64(parent[i])
         change = np.float64(model[i]) - start
+
         square = change * change
         old = np.float64(second[i])
         added = (1.0 - beta2) * square
@@ -160,5 +172,6 @@ def _step_adaptively(
             second[i] = _round(beta2 * old + added)
         elif old != square:
             second[i] = _round(old - added if old > square else old + added)
+
         first[i] = _round(beta1 * np.float64(first[i]) + (1.0 - beta1) * change)
         model[i] = _round(start + rate * np.float64(first[i]) / (np.sqrt(np.float64(second[i])) + tau))

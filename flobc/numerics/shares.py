@@ -86,23 +86,35 @@ def are_shares_possible(
     """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
 
     The arguments determine all shares, unless the rule compares the updates. No plug-in is called.
+
+    Args:
+        rule: The chain's aggregation rule.
+        shares: What a block says that the rule did.
+        weights: Each update's weight, in units of 2^-20.
+        discounts: Each update's factor for staleness, in units of 2^-16.
+        norms: The norms in the updates' headers.
+        clips: The factors that shortened the updates before the rule began, in units of 2^-16.
     """
-    if rule.name not in _TRAITS and shares.rule_used == CLIPPED_MEAN:
+    if rule.name not in _TRAITS and shares.rule_used == CLIPPED_MEAN:  # a plug-in may say that it has too few updates
         rule = RuleSpec(CLIPPED_MEAN)
     mixture = mix_by_norms(rule, weights, discounts, norms, clips)
     expected = mixture.get_shares()
+
     traits = get_traits(mixture.name)
-    if traits is _PLUGIN and "undisclosed" not in shares.treatments:
+    if traits is _PLUGIN and "undisclosed" not in shares.treatments:  # the plug-in has returned weights
         traits = replace(traits, reweighs=True, treatment="reweighted")
     if not traits.reweighs:
         return shares == expected
+
+    # The rule may leave out any update that it was given. No other update can have a share.
     selected = 0
     for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
         is_given = before in ("used", "shortened", "undisclosed")
-        is_kept = is_given and treatment == (traits.treatment or before)
-        if not is_kept and (value or treatment != ("left_out" if is_given else before)):
+        if is_given and treatment == (traits.treatment or before):
+            selected += 1
+        elif value or treatment != ("left_out" if is_given else before):
             return False
-        selected += is_kept
+
     if traits.selects and selected != count_selected(deduct_far(rule, weights, mixture.weights), mixture.weights):
         return False
     return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
@@ -111,12 +123,22 @@ def are_shares_possible(
 def mix_by_norms(
     rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int], clips: Sequence[int] | None
 ) -> Mixture:
-    """Do the part of a rule that needs only the updates' norms."""
+    """Do the part of a rule that needs only the updates' norms.
+
+    Args:
+        rule: The chain's aggregation rule. With too few updates, the result names the clipped mean instead.
+        weights: Each update's weight, in units of 2^-20.
+        discounts: Each update's factor for staleness, in units of 2^-16.
+        norms: Each update's norm before any discount.
+        clips: Factors in units of 2^-16 that shorten the updates before the rule begins.
+    """
     factors = discounts
     if clips is not None:
         factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
+
     near = _leave_out_far(weights, factors, norms) if get_traits(rule.name).reweighs else weights
-    name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(deduct_far(rule, weights, near)) else rule.name
+    has_enough = _count_positive(near) >= minimum_updates(deduct_far(rule, weights, near))
+    name = rule.name if has_enough else CLIPPED_MEAN
     traits = get_traits(name)
     clipped = _clip(near, factors, norms) if traits.clips else factors
 
@@ -132,7 +154,8 @@ def mix_by_norms(
 
 def deduct_far(rule: RuleSpec, weights: Sequence[int], near: Sequence[int]) -> RuleSpec:
     """Return the rule for the updates with a weight in ``near``. The others count as malicious ones (AGG-31)."""
-    return replace(rule, byzantine=max(0, rule.byzantine - _count_positive(weights) + _count_positive(near)))
+    far = _count_positive(weights) - _count_positive(near)
+    return replace(rule, byzantine=max(0, rule.byzantine - far))
 
 
 def _count_positive(weights: Sequence[int]) -> int:
@@ -148,8 +171,9 @@ def _leave_out_far(weights: Sequence[int], discounts: Sequence[int], norms: Sequ
     """
     lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
     median = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
-    far = _FAR * median or max(lengths, default=0)
-    near = [weight if length <= far else 0 for weight, length in zip(weights, lengths, strict=True)]
+    limit = _FAR * median if median else max(lengths, default=0)
+    near = [weight if length <= limit else 0 for weight, length in zip(weights, lengths, strict=True)]
+
     mass = sum(weights)
     near_mass = max(1, sum(near))
     return [weight * mass // near_mass for weight in near]
@@ -181,10 +205,12 @@ def count_selected(rule: RuleSpec, weights: Sequence[int]) -> int:
 class RuleTraits:
     """What a rule does with updates.
 
-    - ``minimum``: returns how many updates the rule needs.
-    - ``clips``: whether all updates are shortened to their median norm.
-    - ``reweighs``: whether it compares the updates for new weights; ``selects``: whether a fixed number keep any.
-    - ``treatment``: what a block says about an update that took part, if not "used" or "shortened".
+    Attributes:
+        minimum: Returns how many updates the rule needs.
+        clips: Whether all updates are shortened to their median norm.
+        reweighs: Whether it compares the updates to give them new weights.
+        selects: Whether a fixed number of updates keep a weight.
+        treatment: What a block says about an update that took part, if not "used" or "shortened".
     """
 
     minimum: Callable[[RuleSpec], int]

@@ -101,6 +101,7 @@ def for_each(items: Iterable[Item], function: Callable[[Item], Result]) -> list[
     work = list(items)
     if len(work) < 2 or not _pool.parallel():
         return [function(item) for item in work]
+
     loop = _SharedLoop(work, function)
     helpers = [_pool.executor().submit(loop.take_items) for _ in range(min(_pool.threads, len(work)) - 1)]
     with closing(loop):
@@ -112,6 +113,7 @@ def for_each(items: Iterable[Item], function: Callable[[Item], Result]) -> list[
             for helper in helpers:
                 if not helper.cancel():  # the pool may be busy with the items of other callers
                     helper.result()
+
         if loop.errors:
             raise loop.errors[min(loop.errors)]
         return [loop.results[index] for index in range(len(work))]
@@ -151,6 +153,7 @@ def split_range(size: int, unit: int = ALIGNMENT) -> list[tuple[int, int]]:
     """
     if size < INLINE_COORDINATES or not _pool.parallel():
         return [(0, size)]
+
     parts = _pool.threads * RANGES_PER_THREAD
     width = -(-size // (parts * unit)) * unit
     return [(start, min(start + width, size)) for start in range(0, size, width)]

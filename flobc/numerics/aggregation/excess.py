@@ -10,7 +10,7 @@ pass by clipping its largest numbers. With a division by the square, the noise o
 
 The scaled magnitudes are integers, and their squares sum to less than 2^54. So all sums are exact in any order.
 
-**Source**: ADR 45 compares this measure with published defences.
+ADR 45 compares this measure with published defences.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ _BLOCK = 1024
 def compute_excess(rows: UpdateRows, norms: Sequence[int], byzantine: int) -> list[int]:
     """Return the excess of each row, in units of 2^-25 of an update's length.
 
-    ``norms`` has the norm of each row (AGG-8). ``byzantine`` is f, which must be below the number of rows.
+    Args:
+        rows: The n updates.
+        norms: The norm of each row, in 2^-24 (AGG-8).
+        byzantine: How many updates may be bad (f). It must be below n.
     """
     scales = np.array([2 ** (NORM_BITS + _LENGTH_BITS) / norm if norm else 0.0 for norm in norms])  # (n,)
     offset = (1 << _LENGTH_BITS) // (SMOOTHING * isqrt(rows.layout.trained))
@@ -51,6 +54,7 @@ def compute_excess(rows: UpdateRows, norms: Sequence[int], byzantine: int) -> li
         start, stop = rows.source.parts[index]
         trained = rows.layout.find_border(start, stop) - start
         arrays = [array[:trained] for array in rows.source.read(index, rows.positions)]
+
         for first in range(0, trained, _BLOCK):
             values = np.stack([array[first : first + _BLOCK] for array in arrays], axis=1, dtype=np.float64)  # (B, n)
             values *= scales
@@ -66,6 +70,7 @@ def _sum_excess(values: Int64s, byzantine: int, offset: int) -> Int64s:
     """Return the sum for each column of ``values`` (int64[B, n]), which is overwritten."""
     np.abs(values, out=values)
     usual = np.sort(values, axis=1)[:, [-1 - byzantine]]  # (B, 1)
+
     values -= TOLERANCE * usual
     np.maximum(values, 0, out=values)
     values *= values

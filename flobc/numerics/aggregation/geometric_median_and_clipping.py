@@ -63,9 +63,10 @@ def inner_products(rows: UpdateRows, norm: int) -> Gram:
 
     def add_part(start: int, stop: int, addresses: Addresses) -> None:
         reach = (start, min(stop, rows.layout.trained))
-        even = count + count % 2
+        even = count + count % 2  # the compiled loop takes the rows in pairs
         values = np.zeros((even, _BLOCK if count < _MANY_ROWS else _LARGE_BLOCK))
         block_products = np.zeros((even, even))
+
         multiply = _multiply_few if count < _MANY_ROWS else _multiply_many
         multiply(addresses.trained, rows.discounts, scale, reach, values, block_products)
         with lock:
@@ -106,12 +107,14 @@ def _multiply_few(
     for start in range(reach[0], reach[1], _BLOCK):
         count = min(_BLOCK, reach[1] - start)
         _load(addresses, discounts, scale, (start, count), values)
+
         for i in range(0, padded, 2):
             a = values[i]
             b = values[i + 1]
             for j in range(0, i + 2, 2):
                 c = values[j]
                 d = values[j + 1]
+
                 ac = 0.0  # separate variables, because compilers do not keep array items in registers
                 ad = 0.0
                 bc = 0.0
@@ -121,10 +124,13 @@ def _multiply_few(
                     ad += a[k] * d[k]
                     bc += b[k] * c[k]
                     bd += b[k] * d[k]
+
                 block_products[i, j] += ac
                 block_products[i, j + 1] += ad
                 block_products[i + 1, j] += bc
                 block_products[i + 1, j + 1] += bd
+
+    # Only the lower triangle was computed.
     for i in range(padded):
         for j in range(i):
             block_products[j, i] = block_products[i, j]
@@ -160,12 +166,11 @@ def find_geometric_median(products: Gram, weights: Sequence[int]) -> list[int]:
     """Return the updates' shares (2^-20) in the geometric median, after ``MEDIAN_STEPS`` Weiszfeld steps (AGG-27).
 
     Each step divides the weight of an update by its distance from the previous point. Distances below one unit count as
-    one unit.
-
-    **Source**: Pillutla, Kakade and Harchaoui, arXiv 1912.13445, algorithm 2.
+    one unit. This is algorithm 2 of Pillutla, Kakade and Harchaoui (arXiv 1912.13445).
     """
     shares = _normalise(weights)
     exact = products.astype(object)
+
     for _ in range(MEDIAN_STEPS):
         total = sum(shares)
         distances = [max(total, distance) for distance in _measure(exact, shares, total)]
@@ -181,19 +186,19 @@ def clip_to_center(products: Gram, weights: Sequence[int]) -> list[int]:
     The center starts at the model. Each step computes the differences between the updates and the center, and clips
     them to the lower median of their lengths. Then it moves the center by their weighted mean.
 
-    **Source**: Karimireddy, He and Jaggi, ICML 2021 (arXiv 2012.10333), equation 6. There, the radius is a parameter,
+    This is equation 6 of Karimireddy, He and Jaggi (ICML 2021, arXiv 2012.10333). There, the radius is a parameter,
     and the center starts at the last round's aggregate.
     """
     shares = [0] * len(weights)
     exact = products.astype(object)
     mass = sum(weights) * _FULL
+
     for _ in range(CLIPPING_STEPS):
         distances = _measure(exact, shares, WEIGHT_ONE)
         radius = sorted(distances)[(len(distances) - 1) // 2]
-        moves = [
-            weight * (_FULL if distance <= radius else radius * _FULL // distance)
-            for weight, distance in zip(weights, distances, strict=True)
-        ]
+        clips = [_FULL if distance <= radius else radius * _FULL // distance for distance in distances]
+
+        moves = [weight * clip for weight, clip in zip(weights, clips, strict=True)]
         kept = mass - sum(moves)
         shares = [(share * kept + WEIGHT_ONE * move) // mass for share, move in zip(shares, moves, strict=True)]
     return shares
@@ -211,5 +216,8 @@ def _measure(products: Integers, shares: Sequence[int], total: int) -> list[int]
     """
     vector = np.array(shares, dtype=object)
     inner = products @ vector
-    length = int(vector @ inner)
-    return [isqrt(total * total * int(products[i, i]) - 2 * total * int(inner[i]) + length) for i in range(len(shares))]
+    center_square = int(vector @ inner)
+
+    # |u - c|^2 = u.u - 2 u.c + c.c
+    squares = [total**2 * int(products[i, i]) - 2 * total * int(inner[i]) + center_square for i in range(len(shares))]
+    return [isqrt(square) for square in squares]

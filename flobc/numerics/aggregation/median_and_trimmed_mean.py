@@ -10,7 +10,7 @@ So compilers turn both into vector code that handles neighbouring coordinates to
 
 All values are integers in a common unit per coordinate, so the results are exact.
 
-**Source** of the network: Batcher's merge exchange (Knuth, TAOCP 3, algorithm 5.2.2M).
+The network is Batcher's merge exchange (Knuth, TAOCP 3, algorithm 5.2.2M).
 """
 
 from __future__ import annotations
@@ -41,14 +41,17 @@ def sorting_network(count: int, first: int, last: int) -> Int32s:
         if low in needed or high in needed:
             needed |= {low, high}
             kept.append((low, high))
+
     pairs = np.array(kept[::-1], dtype=np.int32).reshape(-1, 2)
     pairs.setflags(write=False)
     return pairs
 
 
 def _merge_exchange(count: int) -> list[tuple[int, int]]:
+    """Return all comparisons that sort ``count`` values. Knuth calls width, span, offset and distance p, q, r and d."""
     pairs: list[tuple[int, int]] = []
     largest = 1 << max((count - 1).bit_length() - 1, 0)
+
     width = largest
     while width > 0:
         span = largest
@@ -116,10 +119,16 @@ def median_of_rows(model: Float32s, rows: UpdateRows) -> Float32s:
     between two values, the median is their mean.
     """
     if _suits_network(rows):
-        middle = (len(rows.weights) - 1) // 2
-        return _add_ranks_of(model, rows, (middle, len(rows.weights) // 2, 0))
-    scales = (_padded_weights(rows), rows.discounts, rows.mass)
-    return add_by_part(model, rows, lambda at, target: _add_median(at, scales, target, _make_blocks(len(scales[0]))))
+        count = len(rows.weights)
+        return _add_ranks_of(model, rows, first=(count - 1) // 2, last=count // 2, part=0)
+
+    weights = _padded_weights(rows)
+    scales = (weights, rows.discounts, rows.mass)
+
+    def add(addresses: Int64s, target: Target) -> None:
+        _add_median(addresses, scales, target, _make_blocks(len(weights)))
+
+    return add_by_part(model, rows, add)
 
 
 def trimmed_mean_of_rows(model: Float32s, rows: UpdateRows, trim_ppm: int) -> Float32s:
@@ -127,17 +136,24 @@ def trimmed_mean_of_rows(model: Float32s, rows: UpdateRows, trim_ppm: int) -> Fl
 
     The step is the weighted trimmed mean of each coordinate, multiplied by the total weight.
 
-    **Units**: ``trim_ppm`` is the share of the weight that is cut off at the low end, and again at the high end. It is
-    in millionths and below 500,000.
+    Args:
+        model: The parent model, float32[D].
+        rows: The updates with their weights.
+        trim_ppm: The share of the weight that is cut off at the low end, and again at the high end. It is in millionths
+            and below 500,000.
     """
     cut = rows.mass * trim_ppm // 1_000_000
     if _suits_network(rows):
         whole, part = divmod(cut, int(rows.weights[0]))
-        return _add_ranks_of(model, rows, (whole, len(rows.weights) - 1 - whole, part))
-    scales = (_padded_weights(rows), rows.discounts, rows.mass)
-    return add_by_part(
-        model, rows, lambda at, target: _add_trimmed_mean(at, scales, cut, target, _make_blocks(len(scales[0])))
-    )
+        return _add_ranks_of(model, rows, first=whole, last=len(rows.weights) - 1 - whole, part=part)
+
+    weights = _padded_weights(rows)
+    scales = (weights, rows.discounts, rows.mass)
+
+    def add(addresses: Int64s, target: Target) -> None:
+        _add_trimmed_mean(addresses, scales, cut, target, _make_blocks(len(weights)))
+
+    return add_by_part(model, rows, add)
 
 
 def _suits_network(rows: UpdateRows) -> bool:
@@ -148,13 +164,15 @@ def _padded_weights(rows: UpdateRows) -> Int32s:
     return np.concatenate([rows.weights, np.zeros(-len(rows.weights) % _GROUP, np.int32)])
 
 
-def _add_ranks_of(model: Float32s, rows: UpdateRows, ends: tuple[int, int, int]) -> Float32s:
-    first, last, part = ends
+def _add_ranks_of(model: Float32s, rows: UpdateRows, *, first: int, last: int, part: int) -> Float32s:
+    """Return ``model`` plus the mean of each coordinate's values at these ``_Ranks``. All weights must be equal."""
     ranks = _Ranks(sorting_network(len(rows.weights), first, last), first, last, part)
     scales = (rows.discounts, int(rows.weights[0]), rows.mass)
-    return add_by_part(
-        model, rows, lambda at, target: _add_ranks(at, scales, ranks, target, _make_blocks(len(rows.positions)))
-    )
+
+    def add(addresses: Int64s, target: Target) -> None:
+        _add_ranks(addresses, scales, ranks, target, _make_blocks(len(rows.positions)))
+
+    return add_by_part(model, rows, add)
 
 
 class _Blocks(NamedTuple):
@@ -180,6 +198,7 @@ def _gather(addresses: Int64s, discounts: Int32s, start: int, count: int, blocks
     """Fill ``blocks`` with ``count`` discounted coordinates of each row."""
     find_peaks(addresses, start, count, blocks.tile.peaks)
     find_units(blocks.tile.peaks, blocks.tile.factors, blocks.tile.units)
+
     for i in range(len(addresses)):
         row = row_at(addresses[i], start, count)
         discount = np.int64(discounts[i])
@@ -231,11 +250,13 @@ def _select(values: Int32s, weights: Int32s, threshold: int, search: _Search) ->
     lowest, highest, middle, mass = search
     wanted = np.int32(threshold)
     none = np.int32(0)
+
     widest = 1
     while widest > 0:
         for j in range(_LANES):
             middle[j] = (lowest[j] + highest[j]) >> 1
             mass[j] = 0
+
         for i in range(0, len(weights), _GROUP):
             a = values[i]
             b = values[i + 1]
@@ -253,6 +274,7 @@ def _select(values: Int32s, weights: Int32s, threshold: int, search: _Search) ->
                     + (wc if c[j] <= m else none)
                     + (wd if d[j] <= m else none)
                 )
+
         widest = 0
         for j in range(_LANES):
             if mass[j] >= wanted:
@@ -271,6 +293,7 @@ def _find_next(values: Int32s, weights: Int32s, search: _Search) -> None:
     for j in range(_LANES):
         highest[j] = largest
         mass[j] = 0
+
     for i in range(len(values)):
         row = values[i]
         weight = weights[i]
@@ -284,11 +307,13 @@ def _add_median(addresses: Int64s, scales: tuple[Int32s, Int32s, int], target: T
     weights, discounts, mass = scales
     work = blocks.work
     search = _Search(work[0], work[1], work[2], work[3])
+
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         _find_range(values, search.lowest, search.highest)
         _select(values, weights, (mass + 1) // 2, search)
         _find_next(values[: len(addresses)], weights, search)
+
         for j in range(min(_LANES, target.stop - start)):
             median = np.int64(search.lowest[j])
             if 2 * search.mass[j] == mass:
@@ -313,16 +338,21 @@ def _add_trimmed_mean(
     bottom = work[0]
     top = work[1]
     highest = work[2]
+
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         _find_range(values, bottom, highest)
+
+        # A search narrows both of its bounds, so the first one gets a copy of the highest values.
         for j in range(_LANES):
             work[5, j] = highest[j]
         _select(values, weights, cut + 1, _Search(bottom, work[5], work[3], work[4]))
+
         # top is at least bottom, so its search starts there.
         for j in range(_LANES):
             top[j] = bottom[j]
         _select(values, weights, mass - cut, _Search(top, highest, work[3], work[4]))
+
         for j in range(_LANES):
             totals[j] = -cut * (np.int64(bottom[j]) + np.int64(top[j]))
         for i in range(len(addresses)):
@@ -330,6 +360,7 @@ def _add_trimmed_mean(
             weight = np.int64(weights[i])
             for j in range(_LANES):
                 totals[j] += weight * np.int64(min(max(row[j], bottom[j]), top[j]))
+
         for j in range(min(_LANES, target.stop - start)):
             mean = (2 * totals[j] + kept) // (2 * kept)
             add_step(target, start + j, float((mean * mass + _HALF) >> 20), units[j])
@@ -343,9 +374,11 @@ def _add_ranks(
     pairs, first, last, part = ranks
     kept = weight * (last - first + 1) - 2 * part
     totals = blocks.totals
+
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         exchange(values, pairs, _LANES)
+
         low = values[first]
         high = values[last]
         for j in range(_LANES):
@@ -354,6 +387,7 @@ def _add_ranks(
             row = values[i]
             for j in range(_LANES):
                 totals[j] += weight * np.int64(row[j])
+
         for j in range(min(_LANES, target.stop - start)):
             mean = np.int64(low[j]) if first == last else (2 * totals[j] + kept) // (2 * kept)
             add_step(target, start + j, float((mean * mass + _HALF) >> 20), units[j])

@@ -91,38 +91,55 @@ def apply_rule(
     keys: Sequence[bytes] | None = None,
     clips: Sequence[int] | None = None,
 ) -> RuleResult:
-    """Return the result of applying ``rule`` to ``model`` (float32[D]) and ``updates`` (n x float32[D]).
+    """Aggregate a round's updates, and add the aggregate to the model.
 
     The result depends neither on the order of the updates nor on the number of threads. Each thread needs at most 24
     KiB of extra memory per update.
 
-    - ``weights``: in units of 2^-20, with a sum of at most 2^20. Updates of weight 0 are ignored.
-    - ``discounts``: in units of 2^-16.
-    - ``norms``: the norms of the decoded updates, before any discount (AGG-8).
-    - ``clips``: factors in units of 2^-16 that shorten the updates before the rule begins.
-    - ``keys``: the digests of the updates. The least digest wins a tie. Without digests, the first position wins.
+    Args:
+        rule: The aggregation rule with its parameters.
+        model: The parent model, float32[D]. It is not changed.
+        updates: n vectors of float32[D].
+        weights: In units of 2^-20, with a sum of at most 2^20. Updates of weight 0 are ignored.
+        discounts: The factors for staleness, in units of 2^-16.
+        norms: The norms of the decoded updates, before any discount, in units of 2^-24 (AGG-8).
+        layout: Which coordinates are trained, and which are running statistics.
+        keys: The digests of the updates. The least digest wins a tie. Without digests, the first position wins.
+        clips: Factors in units of 2^-16 that shorten the updates before the rule begins.
 
-    **Raises** LocalProtocolError if an array, a weight or a discount is invalid.
+    Returns:
+        The new model, with each update's share and treatment (AGG-32).
+
+    Raises:
+        LocalProtocolError: An array, a weight or a discount is invalid.
     """
     for name, given in (("keys", keys), ("norms", norms)):
         if given is not None and len(given) != len(updates):
             raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(given)))
     check_weights(weights, discounts, len(updates))
+
     mixture = mix_by_norms(rule, weights, discounts, norms, clips)
     arrange = partial(tabulate, layout=layout, clips_statistics=rule.clips_statistics)
     rows = arrange(updates, mixture.weights, mixture.discounts)
-    ties = [(keys[at] if keys else b"", at) for at in rows.positions]
-    rule = deduct_far(rule, weights, mixture.weights)
-    result = _get_rule(mixture.name)(_Round(rule, model, rows, [norms[at] for at in rows.positions], ties))
-    if result is None:
+
+    round_ = _Round(
+        rule=deduct_far(rule, weights, mixture.weights),
+        model=model,
+        rows=rows,
+        norms=[norms[at] for at in rows.positions],
+        ties=[(keys[at] if keys else b"", at) for at in rows.positions],
+    )
+    result = _get_rule(mixture.name)(round_)
+
+    if result is None:  # a plug-in has too few updates
         mixture = mix_by_norms(RuleSpec(CLIPPED_MEAN), weights, discounts, norms, clips)
     elif isinstance(result, list):
         mixture = _reweigh(mixture, rows, result)
     else:
         return RuleResult(result, mixture.get_shares())
-    return RuleResult(
-        mean_of_rows(model, arrange(rows.source, mixture.weights, mixture.discounts)), mixture.get_shares()
-    )
+
+    reweighted = arrange(rows.source, mixture.weights, mixture.discounts)
+    return RuleResult(mean_of_rows(model, reweighted), mixture.get_shares())
 
 
 def _reweigh(mixture: Mixture, rows: UpdateRows, new_weights: Sequence[int]) -> Mixture:
@@ -130,34 +147,42 @@ def _reweigh(mixture: Mixture, rows: UpdateRows, new_weights: Sequence[int]) -> 
     weights = list(mixture.weights)
     treatments = list(mixture.treatments)
     selects = get_traits(mixture.name).selects
+
     for at, weight in zip(rows.positions, new_weights, strict=True):
         weights[at] = weight
-        treatments[at] = (treatments[at] if selects else "reweighted") if weight else "left_out"
+        if not weight:
+            treatments[at] = "left_out"
+        elif not selects:
+            treatments[at] = "reweighted"
     return replace(mixture, weights=weights, treatments=treatments)
 
 
 def _weigh_by_krum(given: _Round) -> list[int]:
     """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24)."""
-    rule, _, rows, norms, ties = given
-    neighbours = len(norms) - rule.byzantine - 2
-    distances = squared_distances(inner_products(rows, max(norms)))
-    scores = [sum(sorted(own[:row] + own[row + 1 :])[:neighbours]) for row, own in enumerate(distances)]
-    return _select_lowest(rule, scores, rows.weights.tolist(), ties)
+    neighbours = len(given.norms) - given.rule.byzantine - 2
+    distances = squared_distances(inner_products(given.rows, max(given.norms)))
+
+    scores = []
+    for row, to_all in enumerate(distances):
+        to_others = sorted(to_all[:row] + to_all[row + 1 :])
+        scores.append(sum(to_others[:neighbours]))
+    return _select_lowest(given, scores)
 
 
 def _weigh_by_excess(given: _Round) -> list[int]:
     """Return new weights, which are 0 for the updates with the greatest excess (AGG-37)."""
-    rule, _, rows, norms, ties = given
-    return _select_lowest(rule, compute_excess(rows, norms, rule.byzantine), rows.weights.tolist(), ties)
+    return _select_lowest(given, compute_excess(given.rows, given.norms, given.rule.byzantine))
 
 
-def _select_lowest(rule: RuleSpec, scores: Sequence[int], weights: Sequence[int], ties: _Ties) -> list[int]:
+def _select_lowest(given: _Round, scores: Sequence[int]) -> list[int]:
     """Return new weights, which are positive only for the updates with the lowest scores.
 
     On a tie, the update with the greater weight comes first, then the update with the lesser item in ``ties``.
     """
-    order = sorted(range(len(weights)), key=lambda row: (scores[row], -weights[row], ties[row]))
-    selected = set(order[: count_selected(rule, weights)])
+    weights: list[int] = given.rows.weights.tolist()
+    order = sorted(range(len(weights)), key=lambda row: (scores[row], -weights[row], given.ties[row]))
+    selected = set(order[: count_selected(given.rule, weights)])
+
     # The selected updates get the total weight of all. Otherwise selecting few of many would shrink the step.
     mass = sum(weights)
     selected_mass = sum(weights[row] for row in selected)
@@ -168,8 +193,8 @@ def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> 
     """Return a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
 
     def reweigh(given: _Round) -> list[int]:
-        _, _, rows, norms, _ = given
-        shares = find_shares(inner_products(rows, max(norms)), rows.weights.tolist())
+        rows = given.rows
+        shares = find_shares(inner_products(rows, max(given.norms)), rows.weights.tolist())
         # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
         mass = rows.mass
         return [share * mass // WEIGHT_ONE for share in shares]
@@ -187,7 +212,9 @@ def _ask_plugin(given: _Round) -> Float32s | list[int] | None:
     result = given.rule.plugin(given.rows)
     if result is None or isinstance(result, list):
         return result
-    return mean_of_rows(given.model, tabulate([result], [given.rows.mass], [DISCOUNT_ONE], given.rows.layout))
+
+    aggregate = tabulate([result], weights=[given.rows.mass], discounts=[DISCOUNT_ONE], layout=given.rows.layout)
+    return mean_of_rows(given.model, aggregate)
 
 
 _RULES: dict[str, _Rule] = {
@@ -210,4 +237,5 @@ def _get_rule(name: str) -> _Rule:
 
 def is_sum(rule: RuleSpec, mixture: Mixture, layout: Layout) -> bool:
     """Return whether the aggregate is the sum that ``mixture`` describes, so that nothing compares the updates."""
-    return _get_rule(mixture.name) is _take_mean and not (rule.clips_statistics and layout.trained < layout.size)
+    compares_statistics = rule.clips_statistics and layout.trained < layout.size
+    return _get_rule(mixture.name) is _take_mean and not compares_statistics

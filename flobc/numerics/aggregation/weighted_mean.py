@@ -31,13 +31,18 @@ _DISCOUNT_UNIT = 2.0**-16
 
 def mean_of_rows(model: Float32s, rows: UpdateRows) -> Float32s:
     """Return ``model`` (float32[D]) plus the weighted mean of the updates, as a new array (AGG-20)."""
-    scales = (rows.weights.astype(np.float64), rows.discounts.astype(np.float64), rows.undiscounted)
+    scales = _get_scales(rows)
     return add_by_part(
         model,
         rows,
-        lambda at, target: _add_weighted_mean(at, scales, target, make_tile(_TILE)),
-        lambda entries, target: _add_sparse_mean(entries, scales, target, make_tile(_TILE)),
+        add=lambda addresses, target: _add_weighted_mean(addresses, scales, target, make_tile(_TILE)),
+        add_sparse=lambda entries, target: _add_sparse_mean(entries, scales, target, make_tile(_TILE)),
     )
+
+
+def _get_scales(rows: UpdateRows) -> tuple[Float64s, Float64s, int]:
+    """Return what kernels need to scale the rows: weights, discounts, and the number of rows without a discount."""
+    return rows.weights.astype(np.float64), rows.discounts.astype(np.float64), rows.undiscounted
 
 
 PartialSums = tuple[Sequence[Float32s], Sequence[Float64s]]
@@ -47,18 +52,24 @@ PartialSums = tuple[Sequence[Float32s], Sequence[Float64s]]
 def compute_peaks(rows: UpdateRows) -> Float32s:
     """Return the largest magnitude of each coordinate in these updates (float32[D])."""
     peaks = np.empty(rows.layout.size, np.float32)
-    rows.for_each_part(lambda start, stop, at: find_peaks(at.trained, start, stop - start, peaks[start:stop]))
+
+    def find_part(start: int, stop: int, addresses: Addresses) -> None:
+        find_peaks(addresses.trained, start, stop - start, peaks[start:stop])
+
+    rows.for_each_part(find_part)
     return peaks
 
 
 def compute_partial_sum(rows: UpdateRows, peaks: Sequence[Float32s]) -> Float64s:
     """Return the weighted sum of these updates (float64[D]), in the units that the ``peaks`` of all groups give."""
-    scales = (rows.weights.astype(np.float64), rows.discounts.astype(np.float64), rows.undiscounted)
+    scales = _get_scales(rows)
     factors = _find_common_units(peaks, rows.layout).factors
     sums = np.zeros(rows.layout.size)
-    rows.for_each_part(
-        lambda start, stop, at: _add_rows(at.trained, scales, start, factors[start:stop], sums[start:stop])
-    )
+
+    def add_part(start: int, stop: int, addresses: Addresses) -> None:
+        _add_rows(addresses.trained, scales, start, factors[start:stop], sums[start:stop])
+
+    rows.for_each_part(add_part)
     return sums
 
 
@@ -67,6 +78,7 @@ def mean_of_sums(model: Float32s, partial: PartialSums, layout: Layout) -> Float
     peaks, sums = partial
     tile = _find_common_units(peaks, layout)
     np.sum(sums, axis=0, out=tile.sums)
+
     result = np.empty(layout.size, np.float32)
     _add_sums(Target(checked(model, np.float32, layout.size, "model"), result, 0, layout.size), tile)
     np.maximum(result[layout.signed :], 0, out=result[layout.signed :])
@@ -86,10 +98,14 @@ def add_by_part(
     add: Callable[[Int64s, Target], None],
     add_sparse: Callable[[Entries, Target], None] | None = None,
 ) -> Float32s:
-    """Return a new model (float32[D]) that ``add`` computes part by part, on several threads.
+    """Return a new model (float32[D]) that is computed part by part, on several threads.
 
-    ``add`` receives the addresses of the updates' rows and the range of coordinates that it must write. A range never
-    mixes trained parameters and running statistics. ``add_sparse`` replaces ``add`` for sparse parts.
+    Args:
+        model: The parent model, float32[D].
+        rows: The updates.
+        add: Receives the addresses of the updates' rows, and the range of coordinates that it must write. A range never
+            mixes trained parameters and running statistics.
+        add_sparse: Replaces ``add`` for sparse parts. Without it, they are expanded.
     """
     layout = rows.layout
     read_model = checked(model, np.float32, layout.size, "model")
@@ -106,8 +122,8 @@ def add_by_part(
         assert add_sparse is not None
         add_sparse(entries, Target(read_model, result, start, stop))
 
-    rows.for_each_part(add_part, add_sparse and add_entries)
-    np.maximum(result[layout.signed :], 0, out=result[layout.signed :])
+    rows.for_each_part(add_part, sparse=None if add_sparse is None else add_entries)
+    np.maximum(result[layout.signed :], 0, out=result[layout.signed :])  # variances are never negative
     return result
 
 
@@ -146,9 +162,11 @@ def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int]
         count = min(_TILE, target.stop - start)
         find_peaks(addresses, start, count, peaks)
         find_units(peaks, factors, units)
+
         for j in range(count):
-            sums[j] = _HALF
+            sums[j] = _HALF  # so that the floor below rounds to the nearest integer
         _add_rows(addresses, scales, start, factors, sums[:count])
+
         for j in range(count):
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
 
@@ -165,6 +183,8 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
     peaks, factors, units, sums = tile
     positions, values, ends = entries
     weights, discounts, _ = scales
+
+    # Row i has its entries for the current tile from firsts[i] to lasts[i].
     firsts = ends[:-1].copy()
     lasts = firsts.copy()
     for start in range(target.start, target.stop, _TILE):
@@ -172,6 +192,7 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
         for j in range(_TILE):
             peaks[j] = 0
             sums[j] = _HALF
+
         for i in range(len(firsts)):
             k = firsts[i] = lasts[i]
             while k < ends[i + 1] and positions[np.uint64(k)] < start + count:
@@ -180,6 +201,7 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
                 k += 1
             lasts[i] = k
         find_units(peaks, factors, units)
+
         for i in range(len(firsts)):
             weight = weights[i]
             discount = discounts[i]
@@ -187,6 +209,7 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
                 at = np.uint64(positions[np.uint64(k)] - start)
                 value = np.float64(np.rint(values[np.uint64(k)] * factors[at]))
                 sums[at] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
+
         for j in range(count):
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
 
@@ -196,8 +219,9 @@ def _add_rows(
     addresses: Int64s, scales: tuple[Float64s, Float64s, int], start: int, factors: Float32s, sums: Float64s
 ) -> None:
     """Add the weighted integers of all rows to ``sums``, for the coordinates from ``start`` on."""
-    (weights, discounts, undiscounted) = scales
+    weights, discounts, undiscounted = scales
     count = len(sums)
+
     for i in range(0, undiscounted, 2):  # two rows at a time, so that the sums are read and written half as often
         other = min(i + 1, undiscounted - 1)
         first = row_at(addresses[i], start, count)
@@ -206,6 +230,7 @@ def _add_rows(
         b = weights[other] if other > i else 0.0
         for j in range(count):
             sums[j] += a * np.float64(np.rint(first[j] * factors[j])) + b * np.float64(np.rint(second[j] * factors[j]))
+
     for i in range(undiscounted, len(addresses)):
         row = row_at(addresses[i], start, count)
         weight = weights[i]
@@ -222,6 +247,7 @@ def find_peaks(addresses: Int64s, start: int, count: int, peaks: Float32s) -> No
     largest = peaks.view(np.int32)
     for j in range(len(largest)):
         largest[j] = 0
+
     for i in range(len(addresses)):
         row = row_at(addresses[i], start, count).view(np.int32)
         for j in range(count):

@@ -70,9 +70,12 @@ def count_chunk_bytes(bounds: tuple[int, int], layout: Layout, codec: Codec) -> 
 
 def _split_batches(size: int, chunk_size: int) -> list[slice]:
     """Return the indices of the chunks, in batches. If several threads are available, each gets some batches."""
-    share = split_range(size, chunk_size)[0][1]
-    step = max(1, min(-(-share // chunk_size), BATCH_COORDINATES // chunk_size))
-    return [slice(first, first + step) for first in range(0, -(-size // chunk_size), step)]
+    _, range_size = split_range(size, chunk_size)[0]
+    chunks_per_range = -(-range_size // chunk_size)
+    step = max(1, min(chunks_per_range, BATCH_COORDINATES // chunk_size))
+
+    num_chunks = -(-size // chunk_size)
+    return [slice(first, first + step) for first in range(0, num_chunks, step)]
 
 
 def encode_update(
@@ -89,29 +92,36 @@ def encode_update(
 ) -> EncodedUpdate:
     """Encode the update ``vector`` - ``base`` + ``residual`` (float32[D] each).
 
-    - ``residual``: what the codec left out of the previous update. A codec with error feedback always returns a new
-      one; other codecs return one only if ``residual`` is given. With ``overwrite_residual``, it takes the memory of
-      the old one, unless that is read-only.
-    - ``digest``: a function that hashes the chunks. Chunks are hashed in parallel.
-    - ``base_model``: the model for the result's ``candidate``, which may overwrite ``vector``.
+    Args:
+        vector: The trained model, or the update itself if there is no ``base``.
+        layout: Which coordinates are trained. Running statistics are always encoded as float32.
+        codec: The codec for the trained coordinates.
+        chunk_size: The number of coordinates in a chunk.
+        base: The model from which training started.
+        residual: What the codec left out of the previous update. A codec with error feedback always returns a new one;
+            other codecs return one only if this is given.
+        overwrite_residual: Whether the new residual takes the memory of the old one, unless that is read-only.
+        digest: A function that hashes a chunk. Chunks are hashed in parallel.
+        base_model: The model for the result's ``candidate``, which may overwrite ``vector``.
 
-    **Raises** PayloadFault (``non_finite`` or ``out_of_range``) if receivers would reject this update.
+    Raises:
+        PayloadFault: Receivers would reject this update (``non_finite`` or ``out_of_range``).
     """
     rest = NOTHING
     if residual is not None:
-        old = checked(residual, np.float32, layout.size, "residual")
-        rest = (
-            residual if overwrite_residual and residual.flags.writeable and residual.flags.c_contiguous else old.copy()
-        )
+        checked(residual, np.float32, layout.size, "residual")
+        rest = residual if overwrite_residual and residual.flags.writeable else residual.copy()
     elif codec.error_feedback:
         rest = np.zeros(layout.size, np.float32)
+
     wanted = EncoderInput(
-        checked(vector, np.float32, layout.size, "vector"),
-        NO_MODEL if base is None else checked(base, np.float32, layout.size, "base"),
-        rest,
+        vector=checked(vector, np.float32, layout.size, "vector"),
+        base=NO_MODEL if base is None else checked(base, np.float32, layout.size, "base"),
+        rest=rest,
     )
     decoded = NO_SUM if base_model is None else base_model.build_sum(layout.size)
     chunks, squares = encode_chunks(wanted, layout, codec, chunk_size, decoded)
+
     return EncodedUpdate(
         chunks=tuple(chunks),
         digests=tuple(for_each(chunks, digest)) if digest else (),
@@ -126,7 +136,8 @@ def encode_chunks(
 ) -> tuple[list[bytes], Squares]:
     """Return the chunks of the ``wanted`` numbers with their squares, and add what receivers decode to ``decoded``.
 
-    **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+    Raises:
+        PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
     """
     bounds = chunk_bounds(layout.size, chunk_size)
     squares = make_squares(len(bounds))
@@ -134,7 +145,10 @@ def encode_chunks(
     def encode(batch: slice) -> list[bytes]:
         ranges = [(start, layout.find_head(start, stop)) for start, stop in bounds[batch]]
         chunks = codec.encode(wanted, ranges, decoded, squares[batch])
-        for index, ((_, head), (start, stop)) in enumerate(zip(ranges, bounds[batch], strict=True)):
+
+        # The head and the running statistics follow in the same chunk, each in its own encoding.
+        for index, (start, stop) in enumerate(bounds[batch]):
+            head = layout.find_head(start, stop)
             border = layout.find_border(start, stop)
             if head < border:
                 chunks[index] += INT16.encode(wanted, [(head, border)], decoded, squares[batch][index:])[0]
@@ -144,29 +158,42 @@ def encode_chunks(
                 decoded.cut(border, stop).add_statistics(statistics, layout.count_means(border))
         return chunks
 
-    return [data for batch in for_each(_split_batches(layout.size, chunk_size), encode) for data in batch], squares
+    batches = for_each(_split_batches(layout.size, chunk_size), encode)
+    return [chunk for batch in batches for chunk in batch], squares
 
 
 def decode_update(
     chunks: Sequence[bytes], layout: Layout, codec: Codec, chunk_size: int, base_model: BaseModel | None = None
 ) -> DecodedUpdate:
-    """Decode an update from its ``chunks``. If ``base_model`` is given, return the candidate instead of the update.
+    """Decode an update, and compute its norm on the way.
 
-    **Raises** PayloadFault with the code of the first invalid chunk, or ``bad_length`` if the number of chunks is
-    wrong.
+    Args:
+        chunks: The update's chunks, in their order. They can be any bytes.
+        layout: Which coordinates are trained, and which are running statistics.
+        codec: The codec of the trained coordinates.
+        chunk_size: The number of coordinates in a chunk.
+        base_model: If given, the result is this model plus the update (the candidate), instead of the update.
+
+    Raises:
+        PayloadFault: With the code of the first invalid chunk, or ``bad_length`` if the number of chunks is wrong.
     """
-    decoded = (base_model or BaseModel(NO_MODEL, 0)).build_sum(layout.size)
+    decoded = (base_model or BaseModel(NO_MODEL, shift=0)).build_sum(layout.size)
     squares = decode_chunks(chunks, layout, codec, chunk_size, decoded)
     return DecodedUpdate(decoded.out, compute_norm(squares))
 
 
 def decode_chunks(chunks: Sequence[bytes], layout: Layout, codec: Codec, chunk_size: int, decoded: Sum) -> Squares:
-    """Add the numbers of all chunks to ``decoded``, and return their squares. **Raises** like ``decode_update``."""
+    """Add the numbers of all chunks to ``decoded``, and return their squares.
+
+    Raises:
+        PayloadFault: A chunk is invalid, or the number of chunks is wrong.
+    """
     bounds = chunk_bounds(layout.size, chunk_size)
     _require_count(chunks, bounds)
 
     def decode(batch: slice) -> Squares:
-        return _Decoder(layout, codec).decode(chunks[batch], bounds[batch], [at for at, _ in bounds[batch]], decoded)
+        targets = [start for start, _ in bounds[batch]]
+        return _Decoder(layout, codec).decode(chunks[batch], bounds[batch], targets, decoded)
 
     return np.concatenate(for_each(_split_batches(layout.size, chunk_size), decode))
 
@@ -184,27 +211,36 @@ class _Decoder:
     codec: Codec
 
     def decode(self, chunks: Sequence[bytes], bounds: Ranges, targets: Sequence[int], decoded: Sum) -> Squares:
-        """Add each chunk to ``decoded``, from its index in ``targets`` on. Return the squares of the chunks.
+        """Add the numbers of some chunks to ``decoded``, and return their squares.
 
-        ``bounds`` are the coordinates that the chunks have in their updates.
+        Args:
+            chunks: Chunks of one update, or the same chunk of several updates.
+            bounds: The coordinates that each chunk has in its update.
+            targets: The index in ``decoded`` at which each chunk begins.
+            decoded: Receives the numbers.
 
-        **Raises** PayloadFault. For chunks of one update, it is the fault of the first invalid chunk, because all
-        validators must find the same fault, whatever their batches are.
+        Raises:
+            PayloadFault: A chunk is invalid. For chunks of one update, it is the fault of the first invalid chunk,
+                because all validators must find the same fault, whatever their batches are.
         """
         layout = self.layout
         codec = self.codec
-        squares = make_squares(len(chunks))
+
+        # A wrong length is reported last, because a chunk before it may have another fault.
         ranges = []
         for data, (start, stop), target in zip(chunks, bounds, targets, strict=True):
             if len(data) != count_chunk_bytes((start, stop), layout, codec):
                 break
             ranges.append((target, target + layout.find_head(start, stop) - start))
         sound = len(ranges)
+
+        squares = make_squares(len(chunks))
         codec.decode(chunks[:sound], ranges, decoded, squares)  # in an update, all other numbers come after these
         for index, (target, head) in enumerate(ranges):
             start, stop = bounds[index]
-            if head - target == stop - start:
+            if head - target == stop - start:  # the chunk has neither a head nor running statistics
                 continue
+
             rest = memoryview(chunks[index])[codec.count_bytes(head - target) :]
             border = target + layout.find_border(start, stop) - start
             if head < border:
@@ -213,20 +249,29 @@ class _Decoder:
                 statistics = decode_floats(rest[INT16.count_bytes(border - head) :])
                 means = layout.count_means(layout.find_border(start, stop))
                 decoded.cut(border, target + stop - start).add_statistics(statistics, means)
+
         if sound < len(chunks):
             expected = count_chunk_bytes(bounds[sound], layout, codec)
             raise PayloadFault("bad_length", f"{codec.name} chunk of {len(chunks[sound])} bytes, expected {expected}")
         return squares
 
 
-KEPT_BYTES = 1 << 24
+MAX_CACHED_BYTES = 1 << 24
 """Decoded updates stay in memory if they need at most this much, because most rules read them twice."""
 
 
 class EncodedSource(UpdateSource):
     """Encoded updates. Of large ones, only the chunks that are being aggregated are decoded.
 
-    Without ``caches``, small ones are not kept either. Reading **raises** PayloadFault if a chunk is invalid.
+    Args:
+        updates: The chunks of each update.
+        layout: Which coordinates are trained, and which are running statistics.
+        codec: The codec of the trained coordinates.
+        chunk_size: The number of coordinates in a chunk.
+        caches: Whether decoded chunks stay in memory, if all of them fit into ``MAX_CACHED_BYTES``.
+
+    Raises:
+        PayloadFault: An update has the wrong number of chunks. Reading raises it for an invalid chunk.
     """
 
     def __init__(
@@ -235,11 +280,13 @@ class EncodedSource(UpdateSource):
         self._updates = updates
         self._decoder = _Decoder(layout, codec)
         self.parts = chunk_bounds(layout.size, chunk_size)
-        self._squares: dict[tuple[int, int], Squares] = {}
-        self._decoded: dict[tuple[int, int], Float32s] = {}
-        self._caches = caches and 4 * layout.size * len(updates) <= KEPT_BYTES
         for chunks in updates:
             _require_count(chunks, self.parts)
+
+        # Both are by (position of the update, index of the chunk).
+        self._squares: dict[tuple[int, int], Squares] = {}
+        self._decoded: dict[tuple[int, int], Float32s] = {}
+        self._caches = caches and 4 * layout.size * len(updates) <= MAX_CACHED_BYTES
 
     def __len__(self) -> int:
         return len(self._updates)
@@ -248,33 +295,38 @@ class EncodedSource(UpdateSource):
         """Return one part of the updates at ``positions``."""
         decoded = self._decoded if self._caches else {}
         missing = [position for position in positions if (position, index) not in decoded]
+
         if missing:
             start, stop = self.parts[index]
             rows = np.empty((len(missing), stop - start), np.float32)
             squares = self._decoder.decode(
-                [self._updates[position][index] for position in missing],
-                [(start, stop)] * len(missing),
-                range(0, rows.size, stop - start),
-                Sum(rows.reshape(-1), NO_MODEL, np.float32(1)),
+                chunks=[self._updates[position][index] for position in missing],
+                bounds=[(start, stop)] * len(missing),
+                targets=range(0, rows.size, stop - start),
+                decoded=Sum(rows.reshape(-1), NO_MODEL, np.float32(1)),
             )
             for row, position in enumerate(missing):
                 decoded[position, index] = rows[row]
                 self._squares[position, index] = squares[row]
+
         return [decoded[position, index] for position in positions]
 
     def read_entries(self, index: int, positions: Sequence[int]) -> Entries | None:
         """Return the sparse entries of one part of these updates, or None."""
         layout = self._decoder.layout
         codec = self._decoder.codec
-        start, stop = bounds = self.parts[index]
+        start, stop = self.parts[index]
         if not isinstance(codec, SparseCodec) or stop > layout.trained - layout.head:
             return None
+
         chunks = [self._updates[position][index] for position in positions]
-        if any(len(data) != count_chunk_bytes(bounds, layout, codec) for data in chunks):
+        if any(len(data) != count_chunk_bytes((start, stop), layout, codec) for data in chunks):
             return None  # ``read`` names the fault
+
         squares = make_squares(len(chunks))
         entries = codec.read_entries(chunks, [(start, stop)] * len(chunks), squares)
-        self._squares.update(zip([(position, index) for position in positions], squares, strict=True))
+        for row, position in enumerate(positions):
+            self._squares[position, index] = squares[row]
         return entries
 
     def compute_norm(self, position: int) -> int:

@@ -18,6 +18,7 @@ def load_block(wanted: EncoderInput, start: int, decay: np.float32, values: Floa
     vector = view_part(wanted.vector, start, length)
     base = view_part(wanted.base, start, length)
     rest = view_part(wanted.rest, start, length)
+
     peak = np.int32(0)
     for i in range(length):
         value = vector[i] - base[i] if len(base) else vector[i]
@@ -45,7 +46,9 @@ def get_level(bits: int) -> np.float32:
 def add_squares(level: int, count: int, squares: Squares) -> bool:
     """Add ``count`` squares of a level to ``squares``. Return whether this many coordinates may have this level."""
     if not count or not MIN_PATTERN <= level << 16 < LARGEST_PATTERN:
-        return not count and not level
+        return not count and not level  # an unused level must be 0
+
+    # A bfloat16 has 7 bits after its implicit 1. They become a mantissa of 15 bits, like those of ``int16``.
     mantissa = (level & 127 | 128) << 7
     squares[(level >> 7) + 1] += np.uint64(count * mantissa * mantissa)
     return True

@@ -46,10 +46,12 @@ def make_squares(chunks: int) -> Squares:
 def compute_norm(parts: Squares) -> int:
     """Return the norm of an update from the squares of its chunks (AGG-8).
 
-    **Raises** PayloadFault (``out_of_range``) if the norm does not fit into a header.
+    Raises:
+        PayloadFault: The norm does not fit into a header (``out_of_range``).
     """
     squares = parts[0] if len(parts) == 1 else parts.sum(axis=0)
     total = sum(int(squares[exponent]) << (2 * exponent) for exponent in squares.nonzero()[0].tolist())
+
     # A mantissa's unit is 2^(e - 142).
     norm = isqrt(total) >> (142 - NORM_BITS)
     if norm > MAX_NORM:
@@ -90,10 +92,19 @@ def locate_chunks(
 ) -> Int64s:
     """Return where kernels find the chunks: one row each, with the address, the first coordinate and their number.
 
-    **Raises** LocalProtocolError if a range exceeds its chunk, or one of the ``vectors`` that is not empty. Kernels
-    check no bounds.
+    Kernels check no bounds, so this function does.
+
+    Args:
+        chunks: The encoded chunks, or the memory for them.
+        ranges: The coordinates of each chunk.
+        vectors: All arrays that the kernel will index with these coordinates. Empty ones are ignored.
+        count_bytes: Returns the size of this many encoded coordinates.
+
+    Raises:
+        LocalProtocolError: A range exceeds its chunk, or one of the vectors.
     """
-    size = min(filter(None, map(len, vectors)), default=sys.maxsize)
+    size = min((len(vector) for vector in vectors if len(vector)), default=sys.maxsize)
+
     places = []
     for data, (start, stop) in zip(chunks, ranges, strict=True):
         if not 0 <= start <= stop <= size or len(data) < count_bytes(stop - start):
@@ -125,9 +136,16 @@ class BlockCodec:
         return 2 * count + -(-count // self.block)
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
-        """Encode each range of the ``wanted`` numbers, and add the numbers that receivers will decode to ``decoded``.
+        """Return one chunk for each range of coordinates.
 
-        **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+        Args:
+            wanted: The numbers to encode. Their ``rest`` is replaced by the new rounding error.
+            ranges: The coordinates of each chunk.
+            decoded: Receives the numbers that receivers will decode.
+            squares: Receives the squares of these numbers, one row for each chunk.
+
+        Raises:
+            PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
         """
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         located = self._locate(chunks, ranges, (*wanted, decoded.out, decoded.model))
@@ -137,9 +155,16 @@ class BlockCodec:
         return [bytes(chunk) for chunk in chunks]
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
-        """Decode the start of each chunk, whose length the caller has checked, and add it to its range of ``decoded``.
+        """Decode the start of each chunk.
 
-        **Raises** PayloadFault: ``bad_encoding``.
+        Args:
+            chunks: The encoded chunks, whose lengths the caller has checked.
+            ranges: Where the numbers of each chunk go in ``decoded``.
+            decoded: Receives the numbers.
+            squares: Receives the squares of these numbers, one row for each chunk.
+
+        Raises:
+            PayloadFault: A block is not in its one valid form (``bad_encoding``).
         """
         chunks = [bytes(data) for data in chunks]  # this copies only views, which may not be aligned
         bad = _decode_chunks(self._locate(chunks, ranges, (decoded.out, decoded.model)), decoded, squares)
@@ -187,6 +212,7 @@ def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares:
     """
     block = chunks.block
     limit = np.int32((1 << _BITS) - 1)
+
     for index in range(len(chunks.places)):
         first, mantissas, exponents = _open_chunk(chunks, index)
         for b in range(len(exponents)):
@@ -194,16 +220,19 @@ def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares:
             length = min(block, len(mantissas) - b * block)
             values = view_part(memory, 0, length)
             into = view_part(mantissas, b * block, length)
+
             peak = _load_block(wanted, start, values)
             if peak >= LARGEST_PATTERN:
                 return index
             exponent = np.int32((peak >> 23) + 1 if peak >= MIN_PATTERN else 0)
+
             # The scale is 2^(15 + 127 - exponent). A float32 stores this power plus 127.
             scale = np.int32((_BITS + 254 - exponent) << 23 if exponent else 0).view(np.float32)
             for i in range(length):
                 # Rounding up may reach 2^15, which does not fit. It is clamped, so the block keeps its exponent.
                 into[i] = min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit)
             exponents[b] = exponent
+
             squares[index, exponent] += _sum_squares(into)
             unit = _get_unit(exponent)
             rest = view_part(wanted.rest, start, length)
@@ -221,9 +250,11 @@ def _load_block(wanted: EncoderInput, start: int, values: Float32s) -> np.int32:
     vector = view_part(wanted.vector, start, length)
     base = view_part(wanted.base, start, length)
     rest = view_part(wanted.rest, start, length)
+
     for i in range(length):  # the compiler makes one loop for each combination of the two conditions
         value = vector[i] - base[i] if len(base) else vector[i]
-        values[i] = value = value + rest[i] if len(rest) else value
+        value = value + rest[i] if len(rest) else value
+        values[i] = value
         # Without their signs, the bits of floats are in the same order as the floats. NaN is above all numbers.
         peak = max(peak, np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF)))
     return peak
@@ -241,12 +272,15 @@ def _decode_chunks(chunks: _Chunks, decoded: Sum, squares: Squares) -> int:
         for b in range(len(exponents)):
             values = view_part(mantissas, b * block, min(block, len(mantissas) - b * block))
             exponent = np.int32(exponents[b])
+
+            # In the shortest form, the largest mantissa has its highest bit set, or else the whole block is 0.
             joined = np.uint16(0)
             for i in range(len(values)):
                 joined = np.uint16(joined | np.uint16(abs(np.int32(values[i]))))
             is_allowed = MIN_EXPONENT <= exponent <= LARGEST_EXPONENT
             if not (is_allowed and joined >> (_BITS - 1) == 1 if exponent else joined == 0):
                 return 256 * b + int(exponent)
+
             squares[index, exponent] += _sum_squares(values)
             _add_block(values, _get_unit(exponent), decoded, first + b * block)
     return -1
@@ -308,7 +342,8 @@ class Float32Codec:
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
         """Decode the chunks, and add the same numbers to ``squares`` as ``int16`` would for these values (AGG-8).
 
-        **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+        Raises:
+            PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
         """
         for index, (start, stop) in enumerate(ranges):
             values = decode_floats(memoryview(chunks[index])[: self.count_bytes(stop - start)])
@@ -316,12 +351,17 @@ class Float32Codec:
 
 
 def _add_as_int16(values: Float32s, decoded: Sum, squares: Squares) -> None:
+    """Add exact values to ``decoded``, and the squares of their ``int16`` encoding to ``squares``."""
     decoded.add(values)
     INT16.encode(EncoderInput(values, NO_MODEL, NOTHING), [(0, len(values))], NO_SUM, squares)
 
 
 def encode_floats(values: Float32s) -> bytes:
-    """Return float32 numbers as bytes. **Raises** PayloadFault: ``non_finite`` or ``out_of_range``."""
+    """Return float32 numbers as bytes.
+
+    Raises:
+        PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
+    """
     _require_update(values)
     return values.astype("<f4", copy=False).tobytes()
 
@@ -329,7 +369,8 @@ def encode_floats(values: Float32s) -> bytes:
 def decode_floats(data: memoryview) -> Float32s:
     """Return the numbers in the result of ``encode_floats``.
 
-    **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+    Raises:
+        PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
     """
     values = np.require(np.frombuffer(data, "<f4"), np.float32, ["C", "A"])
     _require_update(values)

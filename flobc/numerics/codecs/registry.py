@@ -18,10 +18,12 @@ CODEC_NAMES = (*_WITHOUT_OPTIONS, "sparse")
 def get_codec(name: str, density_shift: int = DEFAULT_SHIFT) -> Codec:
     """Return the codec with this name. ``sparse`` keeps 2^-``density_shift`` of the numbers.
 
-    **Raises** UsageError if there is none.
+    Raises:
+        UsageError: No codec has this name.
 
-    >>> get_codec("sparse", 5).count_bytes(1_000_000), get_codec("int16").count_bytes(1_000_000)
-    (36137, 2003907)
+    Examples:
+        >>> get_codec("sparse", 5).count_bytes(1_000_000), get_codec("int16").count_bytes(1_000_000)
+        (36137, 2003907)
     """
     if name not in CODEC_NAMES:
         raise UsageError(f"There is no codec {name!r}; choose one of {', '.join(CODEC_NAMES)}.")

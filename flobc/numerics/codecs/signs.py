@@ -4,8 +4,8 @@ Adaptive optimisers such as AdamW make updates whose coordinates all have about 
 such an update, and its largest coordinates hold little. What the signs leave out is the residual, which the sender adds
 to its next update. The model's output layer is not encoded by this codec (AGG-35).
 
-**Source**: Karimireddy, Rebjock, Stich and Jaggi, arXiv 1901.09847. Blocks, in both directions: Zheng, Huang and Kwok,
-arXiv 1905.10936.
+The method is from Karimireddy, Rebjock, Stich and Jaggi (arXiv 1901.09847). Zheng, Huang and Kwok (arXiv 1905.10936)
+apply it by blocks, and in both directions.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ class SignCodec:
         bad = _encode_chunks(wanted, places, np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32))
         if bad >= 0:
             raise wanted.cut(*ranges[bad]).explain_fault()
+
         encoded = [bytes(chunk) for chunk in chunks]
         self.decode(encoded, ranges, decoded, squares)
         return encoded
@@ -68,7 +69,7 @@ class SignCodec:
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
         """Decode the chunks of these ranges."""
         chunks = [bytes(data) for data in chunks]
-        places = locate_chunks(chunks, ranges, decoded[:2], self.count_bytes)
+        places = locate_chunks(chunks, ranges, (decoded.out, decoded.model), self.count_bytes)
         bad = _decode_chunks(places, decoded, squares, np.empty(BLOCK, np.int32))
         if bad >= 0:
             raise PayloadFault(
@@ -93,6 +94,7 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, memory: Float32s, sizes
             values = view_part(memory, 0, length)
             if load_block(wanted, first + offset, DECAY, values, view_part(sizes, 0, length)) >= LARGEST_PATTERN:
                 return index
+
             total = 0.0
             for i in range(length):
                 total += abs(values[i])
@@ -100,6 +102,7 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, memory: Float32s, sizes
             level = level if level << 16 >= MIN_PATTERN else 0
             if level:
                 _write_block(values, level, _open_block(address, offset, length))
+
             size = get_level(level)
             rest = view_part(wanted.rest, first + offset, length)
             for i in range(len(rest)):
@@ -109,7 +112,9 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, memory: Float32s, sizes
 
 @kernel
 def _write_block(values: Float32s, level: int, data: npt.NDArray[np.uint8]) -> None:
-    data[0], data[1] = level & 255, level >> 8
+    data[0] = level & 255
+    data[1] = level >> 8
+
     for start in range(0, len(values), _WORD):
         part = view_part(values, start, min(_WORD, len(values) - start))
         word = np.uint32(0)
@@ -131,6 +136,7 @@ def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares, memory: Int32
             has_unused_bits = data[-1] >> ((length - 1) % 8 + 1) if level else data.any()
             if has_unused_bits or not add_squares(level, length if level else 0, squares[index]):
                 return int(offset // BLOCK)
+
             out = view_part(decoded.out, first + offset, length)
             if len(out):
                 _read_block(data, np.int32(level << 16), view_part(memory, 0, length))

@@ -10,8 +10,8 @@ advance, and the length of an encrypted payload reveals nothing.
 
 What the codec leaves out is the *residual*. The sender adds it to its next update (error feedback).
 
-**Source**: error feedback: Stich, Cordonnier and Jaggi, arXiv 1809.07599. Top-k per block with two bits and a decaying
-residual: SparseLoCo, arXiv 2508.15706. Positions: Vigna, "Quasi-succinct indices", arXiv 1206.4300.
+Error feedback is from Stich, Cordonnier and Jaggi (arXiv 1809.07599). Top-k per block with two bits and a decaying
+residual is from SparseLoCo (arXiv 2508.15706). Vigna describes the encoding of positions (arXiv 1206.4300).
 """
 
 from __future__ import annotations
@@ -72,20 +72,26 @@ class SparseCodec:
     def count_bytes(self, count: int) -> int:
         """Return the size of ``count`` encoded coordinates in bytes."""
         full, rest = divmod(count, BLOCK)
-        return full * _count_block_bytes(BLOCK, self.shift) + (_count_block_bytes(rest, self.shift) if rest else 0)
+        last_bytes = _count_block_bytes(rest, self.shift) if rest else 0
+        return full * _count_block_bytes(BLOCK, self.shift) + last_bytes
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Encode each range as one chunk."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
         memory = _Memory(
-            np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32), np.empty(BLOCK, np.int32), np.empty(BLOCK, np.uint8)
+            values=np.empty(BLOCK, np.float32),
+            sizes=np.empty(BLOCK, np.int32),
+            positions=np.empty(BLOCK, np.int32),
+            flags=np.empty(BLOCK, np.uint8),
         )
+
         bad = _encode_chunks(wanted, places, self.shift, squares, memory)
         if bad >= 0:
             raise wanted.cut(*ranges[bad]).explain_fault()
+
         encoded = [bytes(chunk) for chunk in chunks]
-        if len(decoded.out):
+        if len(decoded.out):  # the encoder has already added the squares, so the decoder's are dropped
             self.decode(encoded, ranges, decoded, make_squares(len(ranges)))
         return encoded
 
@@ -93,20 +99,24 @@ class SparseCodec:
         """Decode the chunks of these ranges."""
         entries = self.read_entries(chunks, ranges, squares)
         if len(decoded.out):
-            _add_entries(entries, locate_chunks(chunks, ranges, decoded[:2], self.count_bytes), decoded)
+            places = locate_chunks(chunks, ranges, (decoded.out, decoded.model), self.count_bytes)
+            _add_entries(entries, places, decoded)
 
     def read_entries(self, chunks: Sequence[bytes], ranges: Ranges, squares: Squares | None = None) -> Entries:
         """Return the entries at the start of each chunk, one row per chunk, and add their squares to ``squares``.
 
         The memory for the result follows from ``ranges`` alone, whatever the chunks contain.
 
-        **Raises** PayloadFault: ``bad_encoding``.
+        Raises:
+            PayloadFault: A block is not in its one valid form (``bad_encoding``).
         """
         chunks = [bytes(data) for data in chunks]
         slots = sum(-(-(stop - start) >> self.shift) for start, stop in ranges)
         entries = Entries(np.empty(slots, np.int64), np.empty(slots, np.float32), np.zeros(len(ranges) + 1, np.int64))
+        if squares is None:
+            squares = make_squares(len(ranges))
+
         places = locate_chunks(chunks, ranges, (), self.count_bytes)
-        squares = make_squares(len(ranges)) if squares is None else squares
         bad = _decode_chunks(places, self.shift, entries, squares, np.empty(BLOCK + 16, np.int32))
         if bad >= 0:
             block, defect = divmod(bad, len(_DEFECTS))
@@ -149,9 +159,11 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, squares: Sq
             peak = load_block(wanted, start, decay, values, sizes)
             if peak >= LARGEST_PATTERN:
                 return index
+
             positions = _select(sizes, peak, -(-length >> shift), memory)
             data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
             _write_block(values, positions, shift, data, squares[index])
+
             rest = view_part(wanted.rest, start, length)
             for i in range(len(rest)):
                 rest[i] = values[i]
@@ -179,10 +191,12 @@ def _select(sizes: Int32s, peak: np.int32, slots: int, memory: _Memory) -> Int32
     positions = _list_from(sizes, np.int32(bounds[0]), memory)
     if len(positions) <= slots:
         return positions
+
     for j in range(len(positions)):
         sizes[j] = sizes[np.uint64(positions[j])]
     sizes = sizes[: len(positions)]
     low, _ = _find_threshold(sizes, bounds, slots, slots)
+
     ties = slots - _count_from(sizes, np.int32(low + 1))
     kept = np.uint64(0)
     for j in range(len(positions)):  # without a branch, which the processor could not predict
@@ -199,6 +213,7 @@ def _find_threshold(sizes: Int32s, bounds: tuple[int, int], least: int, most: in
     low, high = bounds
     count = _count_from(sizes, np.int32(low))
     reach = _OCTAVE  # the threshold is usually near the peak, and dozens of octaves above the lower bound
+
     while count > most and low < high:
         middle = max((low + high + 1) >> 1, high - reach)
         above = _count_from(sizes, np.int32(middle))
@@ -219,6 +234,7 @@ def _list_from(sizes: Int32s, least: np.int32, memory: _Memory) -> Int32s:
     for i in range(len(sizes)):
         flags[i] = sizes[i] >= least
     flags[len(sizes) :] = 0
+
     words = flags.view(np.uint64)
     found = np.uint64(0)
     for first in range(0, len(sizes), 64):
@@ -239,7 +255,9 @@ def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
     for position in positions:
         total += abs(values[np.uint64(position)])
     border = total / len(positions)
-    below = above = 0.0
+
+    below = 0.0
+    above = 0.0
     count = 0
     for position in positions:
         size = np.float64(abs(values[np.uint64(position)]))
@@ -247,6 +265,7 @@ def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
         above += size * is_high
         below += size * (1 - is_high)
         count += is_high
+
     high = round_level(above / count)
     low = round_level(below / (len(positions) - count)) if count < len(positions) else high
     return (border, low, high) if low < high else (0.0, 0, high)
@@ -257,19 +276,31 @@ def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes, 
     """Write the entries at these positions to ``data``, subtract them from ``values``, and add their squares."""
     if not len(positions):
         return
+
     border, low, high = _find_levels(values, positions)
-    data[0], data[1], data[2], data[3] = low & 255, low >> 8, high & 255, high >> 8
-    at = _LEVEL_BYTES + -(-2 * -(-len(values) >> shift) // 8)
-    pending = filled = highs = 0
+    data[0] = low & 255
+    data[1] = low >> 8
+    data[2] = high & 255
+    data[3] = high >> 8
+
+    # The fields follow the bitmap. ``pending`` holds the ``filled`` bits that do not make a whole byte yet.
+    slots = -(-len(values) >> shift)
+    at = _LEVEL_BYTES + -(-2 * slots // 8)
+    pending = 0
+    filled = 0
+    highs = 0
     for j in range(len(positions)):
         position = _widen(positions[j])
         bit = (position >> shift) + j
         data[np.uint64(_LEVEL_BYTES + (bit >> 3))] |= 1 << (bit & 7)
+
         value = values[np.uint64(position)]
         is_high = _widen(abs(value) >= border)
         highs += is_high
         is_negative = _widen(value < 0)
         values[np.uint64(position)] = value - get_level(low + is_high * (high - low) | is_negative << 15)
+
+        # An entry's field has the low bits of its position, then a bit for its level, then one for its sign.
         pending |= (position & ((1 << shift) - 1) | is_high << shift | is_negative << (shift + 1)) << filled
         filled += shift + 2
         while filled >= 8:
@@ -279,6 +310,7 @@ def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes, 
             at += 1
     if filled:
         data[at] = pending
+
     add_squares(low, len(positions) - highs, squares)
     add_squares(high, highs, squares)
 
@@ -292,6 +324,7 @@ def _decode_chunks(places: Int64s, shift: int, entries: Entries, squares: Square
         for start in range(first, first + count, BLOCK):
             length = min(BLOCK, first + count - start)
             data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
+
             into = (entries.positions[filled:], entries.values[filled:])
             found = _read_block(data, (start, length, shift), into, squares[index], memory)
             if found < 0:
@@ -313,6 +346,8 @@ def _read_block(
     start, length, shift = shape
     slots = -(-length >> shift)
     at = _LEVEL_BYTES + -(-2 * slots // 8)
+
+    # Each 1 in the bitmap stands for an entry.
     found = np.uint64(0)
     for byte in range(at - _LEVEL_BYTES):
         ones = np.uint64(data[_LEVEL_BYTES + byte])
@@ -322,25 +357,31 @@ def _read_block(
     count = _widen(found)
     if count > slots:
         return -1 - _TOO_MANY
+
     low = _widen(data[0]) | _widen(data[1]) << 8
     high = _widen(data[2]) | _widen(data[3]) << 8
-    pending = filled = highs = 0
+    pending = 0
+    filled = 0
+    highs = 0
     last = -1
     for j in range(count):
         while filled < shift + 2:
             pending |= _widen(data[np.uint64(at)]) << filled
             filled += 8
             at += 1
+
         position = (bits[j] - j) << shift | pending & ((1 << shift) - 1)
         if not last < position < length:
             return -1 - _BAD_POSITION
         is_high = pending >> shift & 1
         into[0][j] = start + position
         into[1][j] = get_level(low + is_high * (high - low) | (pending >> (shift + 1) & 1) << 15)
+
         highs += is_high
         last = position
         pending >>= shift + 2
         filled -= shift + 2
+
     if pending or data[at:].any():
         return -1 - _BAD_PADDING
     are_used = add_squares(low, count - highs, squares) and add_squares(high, highs, squares)
@@ -359,6 +400,7 @@ def _add_entries(entries: Entries, places: Int64s, decoded: Sum) -> None:
             model = view_part(decoded.model, start, length)
             for i in range(length):
                 out[i] = model[i] if len(model) else np.float32(0)
+
             while j < entries.ends[index + 1] and entries.positions[np.uint64(j)] < start + length:
                 at = np.uint64(entries.positions[np.uint64(j)] - start)
                 out[at] += entries.values[np.uint64(j)] * decoded.scale

@@ -59,32 +59,48 @@ class StepCoding:
         return max(1, 4 * self.layout.size // self.size_bytes)
 
     def encode(self, target: Float32s, parent: Float32s, residual: Float32s | None) -> tuple[bytes, Float32s | None]:
-        """Return the step from ``parent`` towards ``target``, and the new residual if the codec has error feedback.
+        """Encode the step from one model towards another.
 
-        ``target`` is overwritten. **Shapes**: float32[D] each.
+        Args:
+            target: The model that the rule and the optimiser ask for, float32[D]. It is overwritten.
+            parent: The model from which the step starts, float32[D].
+            residual: What the codec has left out of earlier steps, float32[D], or None.
+
+        Returns:
+            The step, and the new residual, which is None unless the codec has error feedback.
         """
         size = self.layout.size
         checked(target, np.float32, size, "target")
         parent = checked(parent, np.float32, size, "parent")
         for_each_range(size, lambda start, stop: _subtract(target[start:stop], parent[start:stop]))
-        rest = NOTHING
-        if self.codec.error_feedback:
-            rest = (
-                np.zeros(size, np.float32) if residual is None else checked(residual, np.float32, size, "rest").copy()
-            )
+
+        if not self.codec.error_feedback:
+            rest = NOTHING
+        elif residual is None:
+            rest = np.zeros(size, np.float32)
+        else:
+            rest = checked(residual, np.float32, size, "rest").copy()
+
         wanted = EncoderInput(read_only(target), NO_MODEL, rest)
         chunks, _ = encode_chunks(wanted, self.layout, self.codec, self.chunk_size, NO_SUM)
         return b"".join(chunks), rest if len(rest) else None
 
     def apply(self, parent: Float32s, step: bytes, out: Float32s | None = None) -> Float32s:
-        """Return ``parent`` plus a step. The result is written to ``out`` if given, which may be ``parent`` itself.
+        """Return the model that a step leads to.
 
-        **Shapes**: float32[D] each. **Raises** PayloadFault if the bytes are not a step of this chain.
+        Args:
+            parent: The model from which the step starts, float32[D].
+            step: The encoded step.
+            out: The memory for the result, float32[D], which may be ``parent`` itself. The default is a new array.
+
+        Raises:
+            PayloadFault: The bytes are not a step of this chain.
         """
         if len(step) != self.size_bytes:
             raise PayloadFault("bad_length", f"a step of {len(step)} bytes, expected {self.size_bytes}")
+
         size = self.layout.size
-        model = BaseModel(checked(parent, np.float32, size, "parent"), 0, out).build_sum(size)
+        model = BaseModel(checked(parent, np.float32, size, "parent"), shift=0, out=out).build_sum(size)
         chunks = [memoryview(step)[start:stop] for start, stop in itertools.pairwise(self._ends)]
         decode_chunks(chunks, self.layout, self.codec, self.chunk_size, model)  # type: ignore[arg-type]
         for_each_range(size, lambda start, stop: _limit(model.out[start:stop]))
