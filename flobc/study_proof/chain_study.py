@@ -13,11 +13,18 @@ from flobc.study_proof.proof import StartedStudy, StudyProof, read_proof
 
 
 def read_study(proof: bytes, genesis: Genesis, source: str, federation_id: bytes | None = None) -> StartedStudy:
-    """Return the study that the content of a ``study.json`` proves. ``source`` says where it is, for messages.
+    """Return the study that a proof ties to a chain.
 
-    The genesis fixes the federation and all names, so a caller that trusts the genesis needs no ``federation_id``.
+    Args:
+        proof: The content of a ``study.json``.
+        genesis: The genesis to which the proof must lead.
+        source: Where the proof is stored, for messages.
+        federation_id: The federation that the caller expects. The genesis fixes the federation and all names, so a
+            caller that trusts the genesis needs none.
 
-    **Raises** DataError unless the proof leads to this genesis.
+    Raises:
+        DataError: The proof is invalid, or leads to another genesis.
+        VersionError: The proof needs another release.
     """
     try:
         study = read_proof(decode_document(StudyProof, proof, "its file"), federation_id)
@@ -33,13 +40,22 @@ def read_study(proof: bytes, genesis: Genesis, source: str, federation_id: bytes
 
 
 def validate_trainers(study: StartedStudy, trainers: Iterable[bytes]) -> None:
-    """Check that Consents name these trainers (STUDY-11). **Raises** DataError."""
-    if others := set(trainers).difference(study.genesis.trainers):
+    """Check that Consents name these trainers (STUDY-11).
+
+    Raises:
+        DataError: No site has consented with one of these keys.
+    """
+    others = set(trainers).difference(study.genesis.trainers)
+    if others:
         raise DataError(f"a trainer was added without a consent ({short_id(min(others))})")
 
 
 def validate_height(study: StartedStudy, height: int) -> None:
-    """Check that a block is within the study's rounds (STUDY-11). **Raises** DataError."""
+    """Check that a block is within the study's rounds (STUDY-11).
+
+    Raises:
+        DataError: The block comes after the last round to which the sites consented.
+    """
     rounds = study.proposed.proposal.rounds
     require(height <= rounds, f"the sites consented only to the rounds up to {rounds}")
 
@@ -48,6 +64,12 @@ def build_annotations(study: StartedStudy) -> Annotations:
     """Return the names, the rounds and the summary of a study."""
     proposed = study.proposed
     proposal = proposed.proposal
+    members = tuple(
+        SiteNodes(name, consent.trainer, consent.validator)
+        for name, consent in sorted(study.consents.items())
+        if name in study.trainers
+    )
+
     summary = StudySummary(
         name=proposal.name,
         purpose=proposal.purpose,
@@ -55,11 +77,7 @@ def build_annotations(study: StartedStudy) -> Annotations:
         federation_id=proposed.record.federation,
         proposer=proposed.proposer,
         dataset=proposal.dataset,
-        members=tuple(
-            SiteNodes(name, item.trainer, item.validator)
-            for name, item in sorted(study.consents.items())
-            if name in study.trainers
-        ),
+        members=members,
         not_taking_part=tuple(name for name in proposal.sites if name not in study.consents),
         held_out=tuple(name for name in proposal.held_out if name in study.consents),
     )

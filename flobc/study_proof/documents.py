@@ -23,7 +23,11 @@ _NAME = re.compile(r"[a-z]([a-z0-9-]{0,30}[a-z0-9])?")
 
 
 def require(condition: object, problem: str) -> None:
-    """**Raises** DataError with ``problem`` unless the condition holds."""
+    """Check a condition on data from outside.
+
+    Raises:
+        DataError: The condition is false. ``problem`` is the message.
+    """
     if not condition:
         raise DataError(problem)
 
@@ -36,17 +40,27 @@ def explaining(failure: str, remedy: str = "") -> Iterator[None]:
     except VersionError:  # it has its own remedy
         raise
     except UsageError as error:
-        raise DataError(f"{failure}, because {str(error).removesuffix('.')}{remedy and f'; {remedy}'}.") from error
+        problem = str(error).removesuffix(".")
+        advice = f"; {remedy}" if remedy else ""
+        raise DataError(f"{failure}, because {problem}{advice}.") from error
 
 
 def validate_names(*names: str) -> None:
-    """Check names of federations, sites, data sets or studies. **Raises** DataError."""
+    """Check names of federations, sites, data sets or studies.
+
+    Raises:
+        DataError: A name is too long, or has other characters than small letters, digits and hyphens.
+    """
     for name in names:
         require(_NAME.fullmatch(name), f"{name[:40]!r} is not a name of up to 32 small letters, digits and hyphens")
 
 
 def validate_text(what: str, text: str) -> None:
-    """Check that a text cannot hide or forge other lines on a steward's screen. **Raises** DataError."""
+    """Check that a text cannot hide or forge other lines on a steward's screen.
+
+    Raises:
+        DataError: It has control characters. The message calls it ``what``.
+    """
     require(text.isprintable(), f"{what} has control characters")
 
 
@@ -60,16 +74,25 @@ def encode_document(value: Any) -> bytes:
 
 
 def decode_document(cls: type[T], data: bytes, source: str) -> T:
-    """Return the unchecked dataclass in the file ``source``.
+    """Return the dataclass in a JSON file. Its form is checked, but not its signatures.
 
-    **Raises** VersionError if a later release wrote it in another format, and DataError if it is malformed.
+    Args:
+        cls: The dataclass that the file must hold.
+        data: The file's content.
+        source: The file's name, for messages.
+
+    Raises:
+        VersionError: A later release wrote the file in another format.
+        DataError: The file is malformed.
     """
-    optional: Any = cls | None
-    if name := getattr(cls, "FORMAT", None):
+    name = getattr(cls, "FORMAT", None)
+    if name:
         with suppress(ValueError, RecursionError):  # the reader below says where it is damaged
             values = json.loads(data)
             read_format(name, values, source)
             data = json.dumps(omit_format(values)).encode()
+
+    optional: Any = cls | None
     try:
         value: T | None = _build_adapter(optional).validate_json(data)
         if value is None:
@@ -77,7 +100,8 @@ def decode_document(cls: type[T], data: bytes, source: str) -> T:
         encode(value)  # checks the lengths of keys and the ranges of numbers
     except ValidationError as errors:
         first = errors.errors()[0]
-        raise DataError(f"{source} is damaged at {'.'.join(map(str, first['loc']))!r} ({first['msg']})") from errors
+        location = ".".join(map(str, first["loc"]))
+        raise DataError(f"{source} is damaged at {location!r} ({first['msg']})") from errors
     except LocalProtocolError as error:
         raise DataError(f"{source} is damaged ({error})") from error
     return value

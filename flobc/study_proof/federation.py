@@ -33,6 +33,7 @@ MAX_MEMBERS = 256
 """A version with this many cards of 3 KB still fits into a record."""
 CERTIFICATE_LIFETIME = timedelta(days=3650)
 """A new certificate needs a new version of the federation. Members revoke one by removing its card."""
+_OWN_MACHINE = "127.0.0.1"
 _ADDRESS = re.compile(r"(?:[a-z0-9.-]{1,253}|\[[0-9a-f:]{2,39}\]):([1-9][0-9]{0,4})")
 _DATASET = re.compile(r"[^=]*(=[1-9][0-9]{0,15})?")
 _KAFKA = re.compile(rf"(?:(ssl|sasl_plaintext|sasl_ssl)://)?({_ADDRESS.pattern}(?:,{_ADDRESS.pattern})*)")
@@ -58,7 +59,11 @@ class Card(Signable):
     @property
     def sizes(self) -> dict[str, int]:
         """The size of each data set of a valid card by its name, or 0 if the card states none."""
-        return {name: int(size or 0) for name, _, size in (entry.partition("=") for entry in self.datasets)}
+        sizes = {}
+        for entry in self.datasets:
+            name, _, size = entry.partition("=")
+            sizes[name] = int(size) if size else 0
+        return sizes
 
 
 @dataclass(frozen=True)
@@ -79,14 +84,19 @@ class FederationVersion:
         return next((card for card in self.cards if card.key == key), None)
 
     def get_card(self, key: bytes) -> Card:
-        """Return the card with this site key. **Raises** DataError if no member has it."""
-        if (card := self.find_card(key)) is None:
+        """Return the card with this site key.
+
+        Raises:
+            DataError: No member has this key.
+        """
+        card = self.find_card(key)
+        if card is None:
             raise DataError(f"the key {key.hex()[:12]} belongs to no member of {self.name}")
         return card
 
     def get_sizes(self, dataset: str, sites: Collection[str]) -> dict[str, int]:
         """Return the approved sizes of a data set by site, for those of ``sites`` that have one (STUDY-15)."""
-        return {card.name: size for card in self.cards if card.name in sites and (size := card.sizes.get(dataset))}
+        return {card.name: card.sizes[dataset] for card in self.cards if card.name in sites and card.sizes.get(dataset)}
 
 
 @dataclass(frozen=True)
@@ -130,7 +140,11 @@ class FederationFile:
         return self.versions[-1]
 
     def get_version(self, digest: bytes) -> FederationVersion:
-        """Return the version with this digest. **Raises** DataError if there is none."""
+        """Return the version with this digest.
+
+        Raises:
+            DataError: The federation has no such version.
+        """
         for version in reversed(self.versions):
             if compute_digest(version) == digest:
                 return version
@@ -144,21 +158,37 @@ def create_tls_key() -> str:
 
 
 def create_certificate(tls_key: str, name: str, address: str, now: datetime) -> str:
-    """Return a self-signed certificate for a site's address and for its own machine, as PEM. **Raises** DataError."""
+    """Return a self-signed certificate for a site's address and for its own machine, as PEM.
+
+    Args:
+        tls_key: The result of ``create_tls_key``.
+        name: The site's name, which becomes the certificate's subject.
+        address: The HOST:PORT at which other sites reach it, or an empty text.
+        now: The time from which ``CERTIFICATE_LIFETIME`` counts.
+
+    Raises:
+        DataError: The name or the address is invalid, or the key is not on an elliptic curve.
+    """
     validate_names(name)
     _validate_address(name, address)
-    key = load_pem_private_key(tls_key.encode(), None)
+    key = load_pem_private_key(tls_key.encode(), password=None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise DataError("the site's key for TLS is not on an elliptic curve")
+
+    host = address.rpartition(":")[0].strip("[]")
+    hosts = [_OWN_MACHINE] if host in ("", _OWN_MACHINE) else [host, _OWN_MACHINE]
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    hosts = dict.fromkeys(filter(None, (address.rpartition(":")[0].strip("[]"), "127.0.0.1")))
-    since = now - timedelta(days=1)  # the clocks of other sites may be behind
+
     builder = (
-        x509.CertificateBuilder(
-            subject, subject, key.public_key(), x509.random_serial_number(), since, now + CERTIFICATE_LIFETIME
-        )
+        x509.CertificateBuilder()
+        .issuer_name(subject)
+        .subject_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - timedelta(days=1))  # the clocks of other sites may be behind
+        .not_valid_after(now + CERTIFICATE_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.SubjectAlternativeName(list(map(_name_host, hosts))), critical=False)
+        .add_extension(x509.SubjectAlternativeName(map(_name_host, hosts)), critical=False)
     )
     return builder.sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
 
@@ -176,18 +206,34 @@ def get_expiry(card: Card) -> datetime:
 
 
 def split_kafka(text: str) -> tuple[str, str]:
-    """Return the security protocol and the addresses in a version's ``kafka``. **Raises** DataError.
+    """Return the security protocol and the addresses in a version's ``kafka``.
 
-    >>> split_kafka("sasl_ssl://a.example.org:9094,b.example.org:9094"), split_kafka("localhost:9092")
-    (('sasl_ssl', 'a.example.org:9094,b.example.org:9094'), ('plaintext', 'localhost:9092'))
+    Raises:
+        DataError: The text is not ``[SECURITY://]HOST:PORT``.
+
+    Examples:
+        >>> split_kafka("sasl_ssl://a.example.org:9094,b.example.org:9094"), split_kafka("localhost:9092")
+        (('sasl_ssl', 'a.example.org:9094,b.example.org:9094'), ('plaintext', 'localhost:9092'))
     """
-    if (match := _KAFKA.fullmatch(text)) is None:
+    match = _KAFKA.fullmatch(text)
+    if match is None:
         raise DataError(f"Kafka's address {text[:80]!r} is not HOST:PORT, sasl_ssl://HOST:PORT or ssl://HOST:PORT")
     return match[1] or "plaintext", match[2]
 
 
 def build_card(identity: Identity, name: str, certificate: str, address: str, datasets: Iterable[str]) -> Card:
-    """Return a site's signed card. **Raises** DataError if a field is invalid."""
+    """Return a site's signed card.
+
+    Args:
+        identity: The site's signing key.
+        name: The name under which the other members know it.
+        certificate: Its certificate for TLS, as PEM.
+        address: The HOST:PORT at which other sites reach it, or an empty text.
+        datasets: Each of its data sets as NAME, or as NAME=SIZE with its number of examples.
+
+    Raises:
+        DataError: A field is invalid.
+    """
     card = Card(name, identity.public_key, certificate, address, tuple(sorted(set(datasets))))
     card = replace(card, signature=identity.sign(tagged("Card", card.covered)))
     validate_card(card)
@@ -195,25 +241,36 @@ def build_card(identity: Identity, name: str, certificate: str, address: str, da
 
 
 def validate_card(card: Card) -> None:
-    """Check a card's fields and signature (STUDY-1). **Raises** DataError."""
+    """Check a card's fields and signature (STUDY-1).
+
+    Raises:
+        DataError: A field is invalid, or the card was changed after it was signed.
+    """
     validate_names(card.name)
     require(is_valid_name(card.name), f"{card.name} cannot be a site's name, since it reads as a key or as all others")
+
     require(all(map(_DATASET.fullmatch, card.datasets)), f"a size on the card of {card.name} is not a positive number")
     require(len(card.sizes) == len(card.datasets), f"the card of {card.name} lists a data set twice")
     validate_names(*card.sizes)
+
     is_signed = verify_signature(card.key, tagged("Card", card.covered), card.signature)
     require(is_signed, f"the card of {card.name} was changed after it was signed")
+
     _validate_address(card.name, card.address)
     require(_is_leaf(card.certificate), f"the card of {card.name} needs one certificate that cannot sign others")
 
 
 def _validate_address(name: str, address: str) -> None:
-    match = _ADDRESS.fullmatch(address)
-    require(not address or (match and int(match[1]) < 2**16), f"the address of {name} is not HOST:PORT")
+    if address:
+        match = _ADDRESS.fullmatch(address)
+        require(match and int(match[1]) < 2**16, f"the address of {name} is not HOST:PORT")
 
 
 def _is_leaf(pem: str) -> bool:
-    """All members trust each card's certificate, so with an authority's, one member could admit anyone."""
+    """Return whether the text is exactly one certificate, which cannot sign others.
+
+    All members trust each card's certificate. With that of an authority, one member could admit anyone.
+    """
     try:
         certificate = x509.load_pem_x509_certificate(pem.encode())
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
@@ -223,7 +280,17 @@ def _is_leaf(pem: str) -> bool:
 
 
 def build_federation_file(name: str, kafka: str, cards: Iterable[Card], kafka_ca: str = "") -> FederationFile:
-    """Return a new federation. **Raises** UsageError if a card is invalid, or two have the same name or key."""
+    """Return a new federation.
+
+    Args:
+        name: The federation's name.
+        kafka: The address of its broker, as ``[SECURITY://]HOST:PORT``.
+        cards: The cards of its founders, in any order.
+        kafka_ca: The broker's authority as PEM, or an empty text if systems trust it anyway.
+
+    Raises:
+        UsageError: A name, the address or a card is invalid, or two cards have the same name or key.
+    """
     version = FederationVersion(name, kafka, NO_DIGEST, _sort(cards), kafka_ca)
     _validate_version(version)
     return FederationFile(version)
@@ -232,11 +299,21 @@ def build_federation_file(name: str, kafka: str, cards: Iterable[Card], kafka_ca
 def build_next_version(
     current: FederationVersion, add: Iterable[Card] = (), remove: Collection[str] = ()
 ) -> FederationVersion:
-    """Return the version with other members. To replace a card, remove its name too. **Raises** UsageError."""
+    """Return the version with other members.
+
+    Args:
+        current: The version in force.
+        add: The cards of new members. To replace a card, also remove its name.
+        remove: The names of the members that leave.
+
+    Raises:
+        UsageError: A name to remove is no member's, or the resulting cards are invalid.
+    """
     for name in remove:
         require(any(card.name == name for card in current.cards), f"{current.name} has no member {name!r}")
-    kept = (card for card in current.cards if card.name not in remove)
-    version = replace(current, parent=compute_digest(current), cards=_sort((*kept, *add)))
+
+    staying = [card for card in current.cards if card.name not in remove]
+    version = replace(current, parent=compute_digest(current), cards=_sort([*staying, *add]))
     _validate_version(version)
     return version
 
@@ -247,12 +324,17 @@ def approve_version(identity: Identity, version: FederationVersion) -> Change:
 
 
 def validate_change(current: FederationVersion, change: Change) -> None:
-    """Check that a change follows ``current``, and that its approvals hold, however few. **Raises** UsageError."""
+    """Check that a change follows ``current``, and that its approvals hold, however few.
+
+    Raises:
+        UsageError: It changes more than the cards, a card is invalid, or an approval is repeated or forged.
+    """
     version = change.version
     # Another Kafka would get every site's password, and stewards review only the cards.
     is_next = version == replace(current, parent=compute_digest(current), cards=version.cards)
     require(is_next, f"a version of {current.name} does not follow the one before")
     _validate_version(version)
+
     require(len({item.site for item in change.approvals}) == len(change.approvals), "a member approves twice")
     approved = _encode_approved(version)
     for item in change.approvals:
@@ -266,9 +348,14 @@ def has_quorum(current: FederationVersion, change: Change) -> bool:
 
 
 def validate_federation(federation: FederationFile, expected_id: bytes) -> None:
-    """Check all versions, and trust only the id. **Raises** UsageError."""
+    """Check all versions, and trust only the id.
+
+    Raises:
+        UsageError: The federation has another id, or a version is invalid or lacks its approvals.
+    """
     actual = federation.id
     require(actual == expected_id, f"this is federation {actual.hex()}, not the expected {expected_id.hex()}")
+
     _validate_version(federation.first)
     for current, change in zip(federation.versions, federation.changes, strict=False):
         validate_change(current, change)
@@ -279,6 +366,7 @@ def _validate_version(version: FederationVersion) -> None:
     validate_names(version.name)
     security, _ = split_kafka(version.kafka)
     require(security.endswith("ssl") or not version.kafka_ca, "Kafka has an authority, but its address has no TLS")
+
     require(1 <= len(version.cards) <= MAX_MEMBERS, f"a federation needs 1 to {MAX_MEMBERS} members")
     for card in version.cards:
         validate_card(card)

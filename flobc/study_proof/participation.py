@@ -12,7 +12,11 @@ from flobc.chain.readers import ChainReader
 
 
 def describe_delivered(reader: ChainReader) -> str:
-    """Return which model a finished study delivers, and why (STUDY-20). **Raises** like ``choose_height``."""
+    """Return which model a finished study delivers, and why (STUDY-20).
+
+    Raises:
+        FlobcError: The chain's headers cannot be read or verified.
+    """
     height = choose_height(reader)
     if not height:
         return "the model from before the first round, because no round lowered the validators' loss"
@@ -21,21 +25,33 @@ def describe_delivered(reader: ChainReader) -> str:
 
 
 def list_study_facts(reader: ChainReader, annotations: Annotations) -> Iterator[tuple[str, str]]:
-    """Yield names and values for people; nothing for a chain without a study. **Raises** FlobcError."""
+    """Yield names and values for people; nothing for a chain without a study.
+
+    Raises:
+        FlobcError: The chain's blocks cannot be read or verified.
+    """
     study = annotations.study
     if study is None:
         return
+
     if reader.height == annotations.rounds:
         yield "delivers", describe_delivered(reader)
     if study.held_out:
         yield "held out, only measuring", ", ".join(study.held_out)
+
     blocks = read_bodies(reader)
-    if measured := list(filter(None, map(read_losses, blocks))):
-        best = min(measured, key=lambda each: each.median)
-        if rise := describe_rise(measured[0], best, measured[-1]):
+    measured = [losses for losses in map(read_losses, blocks) if losses]
+    if measured:
+        best = min(measured, key=lambda losses: losses.median)
+        rise = describe_rise(measured[0], best, measured[-1])
+        if rise:
             yield "rising loss", rise
+
     remarks = {site.name: list_site_remarks(blocks, site) for site in study.members}
     for name, departure in study.departures.items():
         remarks[name] = (*remarks.get(name, ()), departure)
-    yield from ((f"site {name}", "; ".join(clauses)) for name, clauses in remarks.items() if clauses)
+    for name, clauses in remarks.items():
+        if clauses:
+            yield f"site {name}", "; ".join(clauses)
+
     yield "results", study.results

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
+from flobc.errors import DataError
 from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import Signature, encode
 from flobc.protocol.genesis import Genesis, validate_genesis, validate_keys
@@ -17,7 +18,7 @@ from flobc.protocol.params import set_known_to_differ, set_sizes
 from flobc.study_proof.documents import require
 from flobc.study_proof.federation import FederationFile, validate_federation
 from flobc.study_proof.proposals import ProposedStudy, read_proposal
-from flobc.study_proof.records import BoardRecord, Consent, Start, decode_body, verify_record
+from flobc.study_proof.records import BoardRecord, Consent, Proposal, Start, decode_body, verify_record
 
 
 @dataclass(frozen=True)
@@ -42,7 +43,8 @@ class StartedStudy:
         """Each validator's HOST:PORT, by the name of its site."""
         addresses = {}
         for card in self.proposed.version.cards:
-            if (consent := self.consents.get(card.name)) and consent.validator:
+            consent = self.consents.get(card.name)
+            if consent is not None and consent.validator is not None:
                 host, _, port = card.address.rpartition(":")
                 addresses[card.name] = f"{host}:{int(port) + consent.slot}"
         return addresses
@@ -61,16 +63,24 @@ class StudyProof:
 
 
 def read_consent(study: ProposedStudy, record: BoardRecord) -> Consent:
-    """Return an invited site's consent to this study (STUDY-5). **Raises** UsageError if it is invalid."""
+    """Return an invited site's consent to this study (STUDY-5).
+
+    Raises:
+        UsageError: The record is not an invited site's signed consent to this study, or it names invalid keys or a
+            validator that the site may not run.
+    """
     require(study.version.find_card(record.site), "a consent is from no member")
     card = study.version.get_card(record.site)
     require(verify_record(record, study.record.federation), f"the consent of {card.name} is not the signed one")
+
     consent = decode_body(Consent, record)
     require(consent.study == study.id, f"the consent of {card.name} is for another study")
     require(card.name in study.proposal.sites, f"{card.name} is not invited")
-    has_port = card.address and int(card.address.rpartition(":")[2]) + consent.slot < 2**16
-    require(consent.validator is None or has_port, f"{card.name} has no address for a validator")
-    require(consent.validator is None or card.name in study.proposal.trainers, f"{card.name} may only measure")
+
+    if consent.validator is not None:
+        _, _, port = card.address.rpartition(":")
+        require(port and int(port) + consent.slot < 2**16, f"{card.name} has no address for a validator")
+        require(card.name in study.proposal.trainers, f"{card.name} may only measure")
     validate_keys("nodes", sorted(consent.node_keys), "consent's")
     return consent
 
@@ -80,43 +90,67 @@ def describe_shortage(proposed: ProposedStudy, consents: Mapping[str, Consent]) 
     proposal = proposed.proposal
     counted = [name for name in proposal.sites if name not in proposal.held_out]
     missing = [name for name in counted if name not in consents]
-    if (count := len(counted) - len(missing)) < proposal.min_sites:
-        return f"the study has {count} of the {proposal.min_sites} sites that it needs, and lacks {', '.join(missing)}"
-    if (count := sum(bool(consent.validator) for consent in consents.values())) < proposal.min_validators:
+    sites = len(counted) - len(missing)
+    if sites < proposal.min_sites:
+        return f"the study has {sites} of the {proposal.min_sites} sites that it needs, and lacks {', '.join(missing)}"
+
+    validators = sum(consent.validator is not None for consent in consents.values())
+    if validators < proposal.min_validators:
         return (
-            f"the study has {count} of the {proposal.min_validators} validators that it needs; to validate, a site "
-            "needs an address and enough patients, and with a privacy budget other data (validation in its policy)"
+            f"the study has {validators} of the {proposal.min_validators} validators that it needs; to validate, a "
+            "site needs an address and enough patients, and with a privacy budget other data (validation in its policy)"
         )
     return None
 
 
 def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
-    """Return the study with its genesis (STUDY-6). No task code runs. **Raises** UsageError if the Start is invalid."""
+    """Return the study with its genesis (STUDY-6). No task code runs.
+
+    Raises:
+        UsageError: The proposer did not sign this Start, its consents are invalid or too few, or no chain can run with
+            them.
+    """
     start = decode_body(Start, record)
     by_key = {item.site: read_consent(study, item) for item in start.consents}
     require([item.site for item in start.consents] == sorted(by_key), "a consent is listed twice or out of order")
+
     is_signed = record.site == study.record.site and verify_record(record, study.record.federation)
     require(is_signed and start.study == study.id, f"{study.proposer} did not start the study with these consents")
+
     consents = {card.name: by_key[card.key] for card in study.version.cards if card.key in by_key}
     shortage = describe_shortage(study, consents)
-    require(shortage is None, str(shortage))
-    sizes = {consent.trainer: study.proposal.sizes.get(name, 0) for name, consent in consents.items()}
-    differing = (consent.trainer for name, consent in consents.items() if name in study.proposal.known_to_differ)
-    genesis = replace(
-        study.proposal.genesis,
-        salt=record.digest,
-        params=set_known_to_differ(set_sizes(study.proposal.genesis.params, sizes), differing),
-        trainers=tuple(sorted(consents[name].trainer for name in study.proposal.trainers if name in consents)),
-        validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
-        names={key: name for name in study.proposal.trainers if name in consents for key in consents[name].node_keys},
-    )
+    if shortage is not None:
+        raise DataError(shortage)
+
+    genesis = _build_genesis(study.proposal, consents, salt=record.digest)
     if study.proposal.rounds:
         validate_genesis(genesis)
     return StartedStudy(study, record, consents, genesis)
 
 
+def _build_genesis(proposal: Proposal, consents: Mapping[str, Consent], salt: bytes) -> Genesis:
+    """Return the proposal's genesis with the nodes of the sites that have consented."""
+    sizes = {consent.trainer: proposal.sizes.get(name, 0) for name, consent in consents.items()}
+    differing = [consent.trainer for name, consent in consents.items() if name in proposal.known_to_differ]
+    params = set_known_to_differ(set_sizes(proposal.genesis.params, sizes), differing)
+
+    training = {name: consents[name] for name in proposal.trainers if name in consents}
+    return replace(
+        proposal.genesis,
+        salt=salt,
+        params=params,
+        trainers=tuple(sorted(consent.trainer for consent in training.values())),
+        validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
+        names={key: name for name, consent in training.items() for key in consent.node_keys},
+    )
+
+
 def validate_configuration(study: StartedStudy, configuration: Configuration) -> None:
-    """Check that a plan of the study's chain stays within the consents (STUDY-11). **Raises** DataError."""
+    """Check that a plan of the study's chain stays within the consents (STUDY-11).
+
+    Raises:
+        DataError: It changes params or training settings, adds a validator, or leaves too few validators.
+    """
     genesis = study.genesis
     is_same = (configuration.params, configuration.training) == (genesis.params, genesis.training)
     require(is_same, "the validators changed the settings to which the sites consented")
@@ -126,14 +160,20 @@ def validate_configuration(study: StartedStudy, configuration: Configuration) ->
 
 def build_proof(federation: FederationFile, study: StartedStudy) -> StudyProof:
     """Return all that an auditor needs to derive the study's chain id from the federation's id."""
-    return StudyProof(
-        federation, study.proposed.record, decode_body(Start, study.start).consents, study.start.signature
-    )
+    start = decode_body(Start, study.start)
+    return StudyProof(federation, study.proposed.record, start.consents, study.start.signature)
 
 
 def read_proof(proof: StudyProof, federation_id: bytes | None = None) -> StartedStudy:
-    """Return the proved study. Without an id, the proof's own federation is trusted. **Raises** UsageError."""
+    """Return the proved study. Without an id, the proof's own federation is trusted.
+
+    Raises:
+        UsageError: The federation, the proposal, a consent or the Start is invalid.
+    """
     validate_federation(proof.federation, federation_id or proof.federation.id)
     study = read_proposal(proof.federation, proof.proposal)
+
+    # The proposer also signs the Start, so its record has the proposal's federation and site.
     body = encode(Start(study.id, proof.consents))
-    return read_start(study, replace(proof.proposal, kind=Start.__name__, body=body, signature=proof.start_signature))
+    start = replace(proof.proposal, kind=Start.__name__, body=body, signature=proof.start_signature)
+    return read_start(study, start)

@@ -17,11 +17,7 @@ from flobc.learning.user_code.task_names import SCRIPT, shipped_names, split_flo
 from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import is_trust_by_evidence, list_plugin_rules, omit_agreements, set_sizes
-from flobc.protocol.update_protection import (
-    MASKED,
-    get_protection,
-    validate_protection,
-)
+from flobc.protocol.update_protection import MASKED, get_protection, validate_protection
 from flobc.study_proof.documents import require, validate_names, validate_text
 from flobc.study_proof.federation import FederationFile, FederationVersion
 from flobc.study_proof.records import BoardRecord, Proposal, decode_body, verify_record
@@ -65,7 +61,8 @@ class ProposedStudy:
     @property
     def pretrained(self) -> str | None:
         """The name of the model that a no-code task downloads, if any. Its author can be anyone."""
-        return self.options.model if self.options and is_pretrained(self.options.model) else None
+        options = self.options
+        return options.model if options and is_pretrained(options.model) else None
 
     @property
     def has_foreign_code(self) -> bool:
@@ -74,17 +71,26 @@ class ProposedStudy:
 
 
 def find_options(proposal: Proposal) -> TaskUri | None:
-    """Return the options of a no-code task, or None for any other task. **Raises** UsageError."""
+    """Return the options of a no-code task, or None for any other task.
+
+    Raises:
+        UsageError: The task's name has invalid options.
+    """
     kind, _, rest = proposal.genesis.task.partition(":")
     return parse_data_name(rest) if kind == PREFIX else None
 
 
 def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedStudy:
-    """Return the study that a member of a valid federation has proposed. **Raises** UsageError if it is invalid."""
+    """Return the study that a member of a valid federation has proposed.
+
+    Raises:
+        UsageError: No member has signed the record, or the proposal breaks a rule of STUDY-4.
+    """
     require(verify_record(record, federation.id), "the proposal, with its code and settings, is not the signed one")
     proposal = decode_body(Proposal, record)
     version = federation.get_version(proposal.version)
     require(version.find_card(record.site), "the proposer is no member")
+
     validate_names(proposal.name, proposal.dataset, *proposal.sites)
     validate_text("the purpose", proposal.purpose)
     _validate_sites(proposal, version)
@@ -92,6 +98,7 @@ def read_proposal(federation: FederationFile, record: BoardRecord) -> ProposedSt
     _validate_readable(proposal)
     _validate_agreements(proposal)
     _validate_rules(proposal, version)
+    _validate_training(proposal)
     _validate_task(proposal)
     _validate_design(proposal)
     return ProposedStudy(record, proposal, version)
@@ -102,6 +109,8 @@ def _validate_readable(proposal: Proposal) -> None:
     validate_text("the genesis", genesis.name + genesis.task + genesis.training)
     limit = _MAX_TASK_CHARACTERS
     require(len(genesis.task) <= limit, f"the task's name has more than {limit} characters")
+
+    # Both raise an error if the text cannot be parsed.
     find_options(proposal)
     decode_train_settings(genesis.training)
 
@@ -112,14 +121,17 @@ def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
     cards = {card.name: card for card in version.cards if proposal.dataset in card.sizes}
     for name in sites:
         require(name in cards, f"{name} is not a member with the data set {proposal.dataset}")
+
     held_out = proposal.held_out
     require(list(held_out) == sorted(set(held_out) & set(sites)), "held-out sites must be invited, distinct and sorted")
     counted = len(sites) - len(held_out)
     require(1 <= proposal.min_sites <= counted, f"the minimum of sites must be from 1 to the {counted} invited")
-    able = sum(bool(cards[name].address) for name in proposal.trainers)
+
+    fewest = 1 if proposal.rounds else 0
+    reachable = sum(bool(cards[name].address) for name in proposal.trainers)
     require(
-        bool(proposal.rounds) <= proposal.min_validators <= able,
-        f"the minimum of validators must be from 1 to the {able} with an address",
+        fewest <= proposal.min_validators <= reachable,
+        f"the minimum of validators must be from 1 to the {reachable} with an address",
     )
 
 
@@ -127,11 +139,15 @@ def _validate_design(proposal: Proposal) -> None:
     genesis = proposal.genesis
     needs_rounds = proposal.held_out or proposal.compare_alone or proposal.keep_updates or genesis.params.privacy.noise
     require(proposal.rounds or not needs_rounds, "the study has terms of a training, but no rounds")
+
     if proposal.series:
         is_fold = len(proposal.held_out) == 1 and proposal.name == name_fold(proposal.series, proposal.held_out[0])
         require(is_fold, "a study of a series holds out one site, and has the name of both")
-    if (start := proposal.start) is not None:
-        validate_names(*filter(None, [start.study]))
+
+    start = proposal.start
+    if start is not None:
+        if start.study:
+            validate_names(start.study)
         require(len(start.vector) in (0, 4 * genesis.model.size), "the earlier model has another size than the study's")
 
 
@@ -145,6 +161,7 @@ def _validate_agreements(proposal: Proposal) -> None:
     require(proposal.sizes.keys() <= set(proposal.trainers), "only invited sites that train can have an agreed size")
     require(all(proposal.sizes.values()), "an agreed size cannot be 0")
     require(not proposal.sizes or params.weights.weight_by == "examples", "agreed sizes need --weight-by examples")
+
     differing = proposal.known_to_differ
     require(set(differing) <= set(proposal.trainers), "only invited sites that train can be known to differ")
     require(list(differing) == sorted(set(differing)), "the sites that are known to differ must be distinct and sorted")
@@ -157,25 +174,32 @@ def _validate_agreements(proposal: Proposal) -> None:
 def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     genesis = proposal.genesis
     params = genesis.params
+
     has_keys = genesis.trainers or genesis.validators or params != omit_agreements(params) or params.admission.operator
     is_closed = not has_keys and not genesis.names and params.admission.mode == "allowlist"
     require(is_closed, "only sites that consent may be members of a study")
     counts_sites = params.sync.scheme == "bsp" and params.sync.min_updates == proposal.min_sites
     require(counts_sites, "a study needs the scheme bsp, with its minimum of sites as min_updates")
-    require(
-        not list(list_plugin_rules(params)), "a study cannot have plug-in rules, because stewards would not see them"
-    )
+    require(not list_plugin_rules(params), "a study cannot have plug-in rules, because stewards would not see them")
+
+    # The nodes' keys are not known yet, so the genesis is checked with stand-ins.
     invited = {card.name: card.key for card in version.cards if card.name in proposal.sites}
     sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
     trainers = tuple(sorted(invited.values()))
     validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=_ANY_VALIDATORS))
+
     require(proposal.rounds or get_protection(params) is not MASKED, "the study has secure aggregation, but no rounds")
     # Any number of validators between these two may start the study.
     for validators in (proposal.min_validators, len(proposal.trainers)):
         validate_protection(params, validators)
-    training = decode_train_settings(genesis.training)
-    is_one_step = (training.optimizer, training.steps) == ("sgd", 1)
-    require(is_one_step or not params.privacy.noise, "a study with differential privacy takes one step of sgd a round")
+
+
+def _validate_training(proposal: Proposal) -> None:
+    genesis = proposal.genesis
+    if genesis.params.privacy.noise:
+        training = decode_train_settings(genesis.training)
+        is_one_step = training.optimizer == "sgd" and training.steps == 1
+        require(is_one_step, "a study with differential privacy takes one step of sgd a round")
     require(BUDGET_NAME not in json.loads(genesis.training), "a study states no budget, because its rounds give it")
 
 
@@ -187,10 +211,12 @@ def _validate_files(proposal: Proposal) -> None:
         require(b"\r" not in content, f"{name} has carriage returns, which can hide code on a screen")
         require(_is_utf8(content), f"{name} is not in UTF-8, so Python would read other code than a steward sees")
     require(len({name.lower() for name in files}) == len(files), "the names of two files differ only in case")
+
     for line in proposal.requirements:
         # With two spaces, a requirement could pass for a file in the digest's listing.
         is_plain = line.isprintable() and line[:1].isalnum() and "  " not in line
         require(files and is_plain, f"{line[:80]!r} is not a package that the code requires")
+
     digest = compute_listing_digest(files, proposal.requirements) if files else b""
     require(digest == proposal.genesis.code, "the proposal's code is not that of its genesis")
 
@@ -206,17 +232,20 @@ def _is_utf8(source: bytes) -> bool:
 def _validate_task(proposal: Proposal) -> None:
     task = proposal.genesis.task
     validate_paths(task)
-    kind, _, rest = task.partition(":")
+
     data = find_options(proposal)
     require(data is None or not data.start_from, "a task names no earlier model, because the proposal does")
     expected = SCHEMA if proposal.schema else ""
     require((data.schema if data else "") == expected, f"a proposal has a schema exactly if its task names {SCHEMA}")
     require(data is None or data.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")
+
     if data is not None and proposal.genesis.params.privacy.noise:
         # Otherwise one example would change the gradients of all others, and the stated epsilon would be false.
         require(data.class_weight != BALANCED, f"a study with differential privacy cannot have {BALANCED} weights")
         require(data.schema or is_pretrained(data.model), "a table with differential privacy needs a schema")
-    if kind in (*shipped_names(), PREFIX):
+
+    kind, _, rest = task.partition(":")
+    if kind == PREFIX or kind in shipped_names():
         require(not proposal.files, f"the task {kind} takes no code")
     else:
         require(_list_entries(kind, rest) & proposal.files.keys(), f"the proposal lacks the code of the task {task}")
@@ -230,5 +259,8 @@ def _list_entries(kind: str, rest: str) -> set[str]:
         kind = split_script_name(rest)[0]
     if "/" in kind:
         return set()
+    if kind.endswith(".py"):
+        return {kind}
+
     path = kind.replace(".", "/")
-    return {kind} if kind.endswith(".py") else {f"{path}.py", f"{path}/__init__.py"}
+    return {f"{path}.py", f"{path}/__init__.py"}

@@ -27,7 +27,16 @@ def get_record_path(cls: type[FinalBody], site: str) -> str:
 
 
 def write_records(study: StartedStudy, records: Iterable[BoardRecord], folder: Path) -> None:
-    """Write a file for each checked record. **Raises** OSError."""
+    """Write a file for each checked record.
+
+    Args:
+        study: The records' study, whose cards name the files.
+        records: Reports, statuses and stops.
+        folder: The folder of the study or of its model. Each kind gets a subfolder.
+
+    Raises:
+        OSError: A file cannot be written.
+    """
     classes = {cls.__name__: cls for cls in FOLDERS}
     for record in records:
         cls = classes[record.kind]
@@ -36,12 +45,26 @@ def write_records(study: StartedStudy, records: Iterable[BoardRecord], folder: P
 
 
 def load_records(cls: type[FinalBody], study: StartedStudy, folder: Path) -> list[BoardRecord]:
-    """Return a folder's unchecked records of one kind. **Raises** DataError, OSError."""
+    """Return a folder's records of one kind. Their signatures are not checked yet.
+
+    Args:
+        cls: The kind of record.
+        study: The records' study, whose cards name the files.
+        folder: The folder of the study or of its model.
+
+    Raises:
+        DataError: A file is damaged, or belongs to no member.
+        OSError: A file cannot be read.
+    """
     return [_read_record(cls, path, study) for path in sorted((folder / FOLDERS[cls]).glob("[!.]*"))]
 
 
 def read_signer(study: StartedStudy, record: BoardRecord) -> str:
-    """Return the name of the member that signed a record for this study. **Raises** DataError if none did."""
+    """Return the name of the member that signed a record for this study.
+
+    Raises:
+        DataError: No member has signed it, or it is of another study.
+    """
     name = study.proposed.version.get_card(record.site).name
     what = f"the {record.kind.lower()} of {name}"
     require(verify_record(record, study.start.federation), f"{what} is not the signed one")
@@ -50,8 +73,17 @@ def read_signer(study: StartedStudy, record: BoardRecord) -> str:
 
 
 def read_statuses(study: StartedStudy, records: Iterable[BoardRecord]) -> dict[str, Status]:
-    """Return the final statuses among these records, by site. **Raises** DataError if one is invalid."""
-    statuses = {read_signer(study, each): decode_body(Status, each) for each in records if each.kind == Status.__name__}
+    """Return the final statuses among these records, by site.
+
+    Raises:
+        DataError: A status is not signed for this study, is not final, or has control characters.
+    """
+    statuses = {}
+    for record in records:
+        if record.kind == Status.__name__:
+            name = read_signer(study, record)
+            statuses[name] = decode_body(Status, record)
+
     for name, status in statuses.items():
         validate_text(f"the status of {name}", status.reason)
         require(status.state != "running", f"the status of {name} is not final")
@@ -65,7 +97,8 @@ def list_missing(cls: type[FinalBody], study: StartedStudy, signers: Iterable[st
 
 def describe_end(status: Status) -> str:
     """Return what a site did according to its final status, such as "withdrew: REASON"."""
-    return ": ".join(filter(None, (_ENDS[status.state], status.reason)))
+    end = _ENDS[status.state]
+    return f"{end}: {status.reason}" if status.reason else end
 
 
 def list_ends(study: StartedStudy, statuses: Mapping[str, Status]) -> Iterator[tuple[str, str]]:
@@ -74,10 +107,15 @@ def list_ends(study: StartedStudy, statuses: Mapping[str, Status]) -> Iterator[t
     Anyone can delete a withdrawal. So only a signed status shows that a site stayed.
     """
     known = {name: statuses[name] for name in study.consents if name in statuses}
-    if finished := [name for name, status in known.items() if status.state == "finished"]:
+    finished = [name for name, status in known.items() if status.state == "finished"]
+    unknown = [name for name in study.consents if name not in known]
+
+    if finished:
         yield "finished", ", ".join(finished)
-    yield from (("left", f"{name} {describe_end(status)}") for name, status in known.items() if name not in finished)
-    if unknown := [name for name in study.consents if name not in known]:
+    for name, status in known.items():
+        if name not in finished:
+            yield "left", f"{name} {describe_end(status)}"
+    if unknown:
         yield "end unknown", f"{', '.join(unknown)}; there is no signed status here, so a withdrawal would not show"
 
 
@@ -95,11 +133,12 @@ def _format_record(cls: type[FinalBody], record: BoardRecord) -> bytes:
 
 
 def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> BoardRecord:
-    """Return the unchecked record that a file shows. **Raises** DataError."""
+    """Return the record that a file shows. Its signature is not checked yet."""
     source = f"{path.parent.name}/{path.name}"
     card = next((card for card in study.proposed.version.cards if f"{card.name}.json" == path.name), None)
     if card is None:
         raise DataError(f"{source!r} belongs to no member")
+
     content = path.read_bytes().replace(b"\r\n", b"\n")
     try:
         data: dict[str, Any] = json.loads(content)
@@ -108,9 +147,10 @@ def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> Board
             data["figures"] = "" if data["figures"] is None else format_figures(data["figures"])
         body = encode(decode_document(cls, json.dumps(data).encode(), source))
         record = BoardRecord(study.start.federation, card.key, cls.__name__, body, signature)
-        encode(record)
+        encode(record)  # checks the length of the signature
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, LocalProtocolError) as error:
         raise DataError(f"{source} is damaged") from error
+
     # Otherwise a reader could see other digits than the signed ones, as after a repeated key.
     require(content == _format_record(cls, record), f"{source} is not the signed one")
     return record

@@ -131,12 +131,16 @@ class Proposal(_ProposalHead):
     @property
     def kind(self) -> Kind:
         """What the study does."""
-        return "training" if self.rounds else "description" if self.start is None else "validation"
+        if self.rounds:
+            return "training"
+        return "description" if self.start is None else "validation"
 
     @property
     def trainers(self) -> tuple[str, ...]:
         """The invited sites that would train."""
-        return tuple(name for name in self.sites if self.rounds and name not in self.held_out)
+        if not self.rounds:
+            return ()
+        return tuple(name for name in self.sites if name not in self.held_out)
 
     @property
     def start_digest(self) -> bytes | None:
@@ -216,7 +220,8 @@ class Report:
     @property
     def page_format(self) -> int:
         """The format of the results page that this release writes. Release 1.0.0 states none, and has format 1."""
-        return int(match[1]) if (match := _PAGE_SUFFIX.search(self.software)) else 1
+        match = _PAGE_SUFFIX.search(self.software)
+        return int(match[1]) if match else 1
 
 
 @dataclass(frozen=True)
@@ -243,7 +248,16 @@ def format_figures(data: object) -> str:
 
 
 def sign_record(identity: Identity, federation: bytes, body: RecordBody) -> BoardRecord:
-    """Return the signed record. Equal arguments give equal bytes. **Raises** DataError if it is too large."""
+    """Return the signed record. Equal arguments give equal bytes.
+
+    Args:
+        identity: The site's signing key.
+        federation: The id of the one federation in which the record is valid.
+        body: What the site states.
+
+    Raises:
+        DataError: The record is larger than ``MAX_RECORD_BYTES``.
+    """
     record = BoardRecord(federation, identity.public_key, type(body).__name__, encode(body))
     size = len(encode(record))
     require(
@@ -301,6 +315,8 @@ def find_protocol(proposal: bytes) -> int | None:
         end = find_end(_ProposalHead, proposal, 0)
     except RemoteProtocolError:
         return None
+
+    # The genesis follows, and begins with its version.
     data = proposal[end : end + 2]
     version = int.from_bytes(data, "big")
     return version if is_current_protocol(version) or has_other_version(data) else None
@@ -311,15 +327,23 @@ def find_other_version(record: BoardRecord) -> OtherVersion | None:
     version = find_protocol(record.body) if record.kind == Proposal.__name__ else None
     if version is None or is_current_protocol(version):
         return None
+
     head = decode(_ProposalHead, record.body[: find_end(_ProposalHead, record.body, 0)])
     return OtherVersion(head.name, version, record.site, head.dataset, head.sites)
 
 
 def decode_body(cls: type[Body], record: BoardRecord) -> Body:
-    """Return a record's body. **Raises** VersionError if it cannot be read, and DataError if it is no ``cls``."""
+    """Return a record's body.
+
+    Raises:
+        VersionError: It is a proposal of another protocol version.
+        DataError: It is of another kind than ``cls``, or malformed.
+    """
     require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
-    if other := find_other_version(record):
+    other = find_other_version(record)
+    if other is not None:
         require_current(other.version, "The study")
+
     try:
         return decode(cls, record.body)
     except RemoteProtocolError as error:

@@ -21,20 +21,31 @@ from flobc.version import __version__
 
 
 def find_study(reader: ChainReader, federation_id: bytes | None = None) -> StartedStudy | None:
-    """Return the study whose proof is stored with a chain, or None. **Raises** like ``read_study``."""
+    """Return the study whose proof is stored with a chain, or None.
+
+    Raises:
+        DataError: The proof is invalid, or is for another chain or federation.
+        VersionError: The proof needs another release.
+    """
     proof = reader.study_proof
     return None if proof is None else read_study(proof, reader.genesis, reader.name, federation_id)
 
 
 def require_consented(study: StartedStudy, reader: ChainReader) -> None:
-    """Check that a study's chain did no more than the sites consented to (STUDY-11). **Raises** VerificationError."""
+    """Check that a study's chain did no more than the sites consented to (STUDY-11).
+
+    Raises:
+        VerificationError: The chain has other members or settings, or more rounds, or a block is not certified.
+    """
     start = reader.begin()
     height = start.height
     try:
         # If blocks were deleted, the state after them still has their plans, and all trainers that ever were members.
         validate_trainers(study, (*start.core.trainers, *start.core.removed))
-        for configuration in filter(None, (item.header.next_configuration for item in start.reconfigurations)):
-            validate_configuration(study, configuration)
+        for item in start.reconfigurations:
+            if item.header.next_configuration is not None:
+                validate_configuration(study, item.header.next_configuration)
+
         for height in range(reader.first, reader.height + 1):
             block = require_certified(reader.light_client, reader.require_block(height), height)
             validate_height(study, height)
@@ -46,10 +57,18 @@ def require_consented(study: StartedStudy, reader: ChainReader) -> None:
 
 
 def read_annotations(reader: ChainReader, path: Path | None = None) -> Annotations:
-    """Return a chain's names, with what its study or its directory ``path`` says. **Raises** like ``read_study``."""
-    if (study := find_study(reader)) is not None:
+    """Return a chain's names, with what its study or its directory ``path`` says.
+
+    Raises:
+        DataError: The chain has a study's proof that is invalid, or is for another chain.
+        VersionError: This proof needs another release.
+    """
+    study = find_study(reader)
+    if study is not None:
         return build_annotations(study)
-    return replace(NO_ANNOTATIONS if path is None else find_annotations(path), names=read_names(reader))
+
+    annotations = NO_ANNOTATIONS if path is None else find_annotations(path)
+    return replace(annotations, names=read_names(reader))
 
 
 def is_as_written(content: bytes, expected: bytes) -> bool:
@@ -64,11 +83,16 @@ def is_as_written(content: bytes, expected: bytes) -> bool:
 
 def list_proven(content: bytes) -> list[str]:
     """Return the name ``study.json`` if this valid proof has no byte that its signatures leave open (CHAIN-41)."""
-    return [STUDY] if is_as_written(content, encode_document(decode_document(StudyProof, content, STUDY))) else []
+    canonical = encode_document(decode_document(StudyProof, content, STUDY))
+    return [STUDY] if is_as_written(content, canonical) else []
 
 
 def require_version(study: StartedStudy, expected: bytes | None) -> None:
-    """Check that a study was proposed in this version of its federation (STUDY-26). **Raises** VerificationError."""
+    """Check that a study was proposed in the ``expected`` version of its federation, if one is given (STUDY-26).
+
+    Raises:
+        VerificationError: It was proposed in another version.
+    """
     actual = study.proposed.proposal.version
     if expected not in (None, actual):
         raise VerificationError(
