@@ -52,12 +52,16 @@ def main(names: Sequence[str], folder: Path = FOLDER) -> None:
     """Make the named chains, or all that need it, and enter their heads in heads.json."""
     scenarios = yaml.safe_load((folder / "scenarios.yaml").read_text())
     current = [name for name in scenarios if has_current_protocol(folder / f"{name}.flobc.zip")]
-    names = list(scenarios) if list(names) == ["--all"] else names
-    for name in sorted(set(names).intersection(current)) if find_protocol_release(PROTOCOL_VERSION) else ():
+    if list(names) == ["--all"]:
+        names = list(scenarios)
+
+    replaced = set(names).intersection(current)
+    if replaced and find_protocol_release(PROTOCOL_VERSION):
         sys.exit(
-            f"The chain {name} pins the rules of protocol version {PROTOCOL_VERSION} and is not replaced; "
+            f"The chain {min(replaced)} pins the rules of protocol version {PROTOCOL_VERSION} and is not replaced; "
             "if a rule changed, raise PROTOCOL_VERSION."
         )
+
     heads = json.loads((folder / "heads.json").read_text())
     for name in names or [name for name in scenarios if name not in current]:
         heads[name] = make_chain(scenarios[name], folder / f"{name}.flobc.zip")

@@ -77,7 +77,7 @@ class LyingBroker(RuleBasedStateMachine):
         view.log.append(encode_record(sign(message, self.chain.validators[LIAR])))
         view.catch_up()
 
-    # Honest validators do what they owe.
+    # Honest validators perform their duties.
 
     @rule(index=replicas, times=st.integers(1, 8))
     def validator_acts(self, index, times):
@@ -92,7 +92,7 @@ class LyingBroker(RuleBasedStateMachine):
     def trainer_publishes(self, trainer, index, to):
         self.publish(trainer, self.replicas[index].state.height, to)
 
-    # The liar agrees with everybody at once.
+    # The liar agrees with all logs at once.
 
     @rule(number=st.integers(0, 3), trainer=st.integers(0, 2))
     def liar_votes(self, number, trainer):
@@ -105,13 +105,15 @@ class LyingBroker(RuleBasedStateMachine):
     @rule(number=st.integers(0, 3))
     def liar_times_out(self, number):
         view = self.view(number)
-        core, key = view.state.core, self.chain.validators[LIAR].public_key
+        core = view.state.core
+        key = self.chain.validators[LIAR].public_key
         self.liar_says(view, Timeout(view.state.chain, key, core.height + 1, core.step))
 
     @rule(number=st.integers(0, 3))
     def liar_seals_whatever_is_closed(self, number):
         view = self.view(number)
-        closed, key = view.state.closed, self.chain.validators[LIAR].public_key
+        closed = view.state.closed
+        key = self.chain.validators[LIAR].public_key
         if closed is None:
             return
         model = compute_model(closed)

@@ -1,4 +1,4 @@
-"""Chains under attack: one log with liars on it, and one broker that shows everybody another log."""
+"""Chains under attack: one log with liars on it, and one broker that shows each node another log."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -71,7 +71,8 @@ class AttackedChain(RuleBasedStateMachine):
 
     def attempt(self, record: bytes) -> None:
         """What the log takes or refuses: a refusal is a RemoteProtocolError and changes nothing (CHAIN-11)."""
-        before, seen = self.chain.state, fingerprint(self.chain.state)
+        before = self.chain.state
+        seen = fingerprint(self.chain.state)
         self.topic.append(record)
         try:
             self.chain.send(record)
@@ -79,8 +80,8 @@ class AttackedChain(RuleBasedStateMachine):
             assert self.chain.state is before
         assert fingerprint(before) == seen
 
-    def attempt_say(self, message, who) -> None:
-        self.attempt(encode_record(sign(message, who)))
+    def attempt_say(self, message, signer) -> None:
+        self.attempt(encode_record(sign(message, signer)))
 
     def attempt_vote(self, validator, update, score, fault=Fault.NONE) -> None:
         batch = self.chain.build_vote(validator, update, score, fault)
@@ -146,12 +147,14 @@ class AttackedChain(RuleBasedStateMachine):
                     if self.is_open():
                         self.attempt_vote(validator, update, score)
         if self.chain.state.round_view.decided_updates == 0 and self.is_open():
-            return  # everybody has just been convicted, or has nothing new
+            return  # each trainer has just been convicted, or has nothing new
+
         for _ in range(3):
             if self.is_open():
                 self.honest_timeouts(set(HONEST))
         self.finish_scoring(data)
         assert self.chain.state.closed is not None
+
         self.honest_readys(HONEST, 3)
         if lie is not None:
             self.liar_seals_twice(report=False)
@@ -180,10 +183,11 @@ class AttackedChain(RuleBasedStateMachine):
     @precondition(lambda self: self.chain.state.closed is not None)
     @rule(model=st.sampled_from([digest("lie", 1), digest("lie", 2)]), right_header=st.booleans())
     def liar_is_ready_with_lies(self, model, right_header):
-        closed, who = self.chain.state.closed, self.chain.validators[LIAR]
+        closed = self.chain.state.closed
+        signer = self.chain.validators[LIAR]
         header = compute_header_digest(build_header(closed, model)) if right_header else digest("header")
         self.attempt_say(
-            Ready(self.chain.state.chain, who.public_key, closed.height, header, build_result(closed, model)), who
+            Ready(self.chain.state.chain, signer.public_key, closed.height, header, build_result(closed, model)), signer
         )
 
     @precondition(lambda self: self.chain.state.closed is not None)
@@ -248,9 +252,9 @@ class AttackedChain(RuleBasedStateMachine):
     def stranger_trains(self, number, validator):
         self.attempt_vote(validator, self.chain.update(identity("stranger", number)), 0)
 
-    @rule(who=st.sampled_from(["stranger", "trainer"]))
-    def outsider_votes_and_times_out(self, who):
-        one = identity(who, 0)
+    @rule(role=st.sampled_from(["stranger", "trainer"]))
+    def outsider_votes_and_times_out(self, role):
+        one = identity(role, 0)
         update = self.chain.update(0)
         batch = VoteBatch(self.chain.state.chain, one.public_key, None, (update,), ())
         self.attempt_say(batch, one)
@@ -292,7 +296,8 @@ class AttackedChain(RuleBasedStateMachine):
         if not hasattr(self, "chain"):
             return
         state = self.chain.state
-        core, sync = state.core, state.params.sync
+        core = state.core
+        sync = state.params.sync
         assert decode(type(core), encode(core)) == core
         window = 1 if sync.scheme == "bsp" else sync.max_staleness + 1
         quota = 1 if sync.scheme == "bsp" else sync.max_updates_per_round
@@ -310,7 +315,8 @@ class AttackedChain(RuleBasedStateMachine):
         """TRUST-4, TRUST-5, TRUST-6, TRUST-16."""
         if not hasattr(self, "chain"):
             return
-        params, entries = self.chain.state.params.trust, self.chain.state.core.trust.entries
+        params = self.chain.state.params.trust
+        entries = self.chain.state.core.trust.entries
         values = [entry.trust for entry in entries.values()]
         assert set(entries) == set(self.chain.state.core.trainers)
         if params.policy in ("flobc_plus", "penalty"):
@@ -325,6 +331,7 @@ class AttackedChain(RuleBasedStateMachine):
         blocks = getattr(self, "chain", None) and self.chain.blocks
         if not blocks:
             return
+
         block = blocks[-1]
         LightClient(self.chain.genesis).require_certified(block.header, block.certificate)
         assert find_body_defect(block.header, block.body) is None
@@ -334,6 +341,7 @@ class AttackedChain(RuleBasedStateMachine):
             else build_initial_state(self.chain.genesis).head_digest
         )
         assert sum(item.weight for item in block.body.decisions) <= WEIGHT_ONE
+
         liar = self.chain.validators[LIAR].public_key
         for decision, counted in zip(block.body.decisions, block.body.votes, strict=True):
             scores = [vote.score for vote in counted.votes if vote.validator != liar]
@@ -394,7 +402,8 @@ class AttackedJointChain(AttackedChain):
             def is_running(number=number) -> bool:
                 return self.chain.state.scoring is not None and self.chain.state.scoring.number == number
 
-            scores, loss = data.draw(joint_scores), data.draw(honest_losses)
+            scores = data.draw(joint_scores)
+            loss = data.draw(honest_losses)
             if data.draw(st.booleans()):
                 self.liar_assesses(data)
             for validator in HONEST:

@@ -71,12 +71,14 @@ def encode_block(values: list[float], shift: int) -> tuple[bytes, list[float]]:
 @given(kinds, seeds, st.sampled_from([1, 2, 17, 300, BLOCK, BLOCK + 33]), shifts)
 def test_the_encoder_follows_the_specification(kind: str, seed: int, count: int, shift: int) -> None:
     """AGG-8, AGG-15, AGG-17, AGG-18."""
-    delta, old = draw(kind, seed, count), draw(kind, seed + 1, count)
+    delta = draw(kind, seed, count)
+    old = draw(kind, seed + 1, count)
     wanted = (delta + np.float32(1 - 2.0**-shift) * old).astype(np.float32)
     wanted[np.abs(wanted) < 2.0**-95] = 0
     blocks = [encode_block(wanted[at : at + BLOCK].tolist(), shift) for at in range(0, count, BLOCK)]
     decoded = [value for _, values in blocks for value in values]
-    layout, codec = Layout.uniform(count), SparseCodec(shift)
+    layout = Layout.uniform(count)
+    codec = SparseCodec(shift)
     encoded = encode_update(delta, layout, codec, count, residual=old)
     assert encoded.chunks == (b"".join(data for data, _ in blocks),)
     assert decode_update(encoded.chunks, layout, codec, count).update.tolist() == decoded
@@ -88,10 +90,12 @@ def test_the_encoder_follows_the_specification(kind: str, seed: int, count: int,
 @given(kinds, seeds, st.sampled_from([1, 7, 8, 33, 256, 300, 1_000]))
 def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, count: int) -> None:
     """AGG-8, AGG-15, AGG-34."""
-    delta, old = draw(kind, seed, count), draw(kind, seed + 1, count)
+    delta = draw(kind, seed, count)
+    old = draw(kind, seed + 1, count)
     wanted = (delta + np.float32(0.75) * old).astype(np.float32)
     wanted[np.abs(wanted) < 2.0**-95] = 0
-    data, decoded = b"", []
+    data = b""
+    decoded = []
     for at in range(0, count, 256):
         values = wanted[at : at + 256].tolist()
         bits = cut_level([abs(value) for value in values])
@@ -118,7 +122,8 @@ def test_a_head_is_encoded_as_int16_between_the_signs_and_the_statistics(
     layout = Layout(700, 710, 720, head)
     delta = draw(kind, seed, layout.size)
     encoded = encode_update(delta, layout, get_codec("sign"), chunk_size)
-    expected, values = [], []
+    expected = []
+    values = []
     for start, stop in chunk_bounds(layout.size, chunk_size):
         data = b""
         for name, first, last in (("sign", 0, 700 - head), ("int16", 700 - head, 700), ("float32", 700, 720)):
@@ -151,7 +156,8 @@ def test_changed_bytes_are_refused_or_the_only_ones_for_their_values(
     name: str, kind: str, seed: int, count: int, shift: int, data: st.DataObject
 ) -> None:
     """AGG-17, AGG-34: every single flipped bit, and a few at once."""
-    layout, codec = Layout.uniform(count), get_codec(name, shift)
+    layout = Layout.uniform(count)
+    codec = get_codec(name, shift)
     (chunk,) = encode_update(draw(kind, seed, count), layout, codec, count).chunks
     bits = range(8 * len(chunk))
     several = data.draw(st.lists(st.sets(st.sampled_from(bits), min_size=2, max_size=4), max_size=20))
@@ -167,7 +173,8 @@ def test_changed_bytes_are_refused_or_the_only_ones_for_their_values(
 @pytest.mark.parametrize("content", [b"\xff", b"\x55", b""])
 def test_a_malformed_payload_allocates_nothing_large(content: bytes) -> None:
     """AGG-17, ROUND-8. A model of 100 million parameters takes 400 MB."""
-    size, chunk_size = 800 * 131_072, 131_072
+    size = 800 * 131_072
+    chunk_size = 131_072
     chunks = [content * SparseCodec().count_bytes(chunk_size)] * 800
     layout = Layout.uniform(size)
     tracemalloc.start()
@@ -187,7 +194,8 @@ def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
     rule: str, seed: int, kind: str, discount: int
 ) -> None:
     """AGG-9, AGG-19."""
-    layout, chunk_size = Layout(5_000, 5_010, 5_020), 2_100
+    layout = Layout(5_000, 5_010, 5_020)
+    chunk_size = 2_100
     encoded = [
         encode_update(draw(kind, seed + at, layout.size), layout, get_codec("sparse"), chunk_size) for at in range(5)
     ]
@@ -253,7 +261,8 @@ def test_every_target_has_a_step_and_gives_a_valid_model(name: str, models: list
 def test_steps_do_not_depend_on_the_threads_and_reach_their_target(name: str) -> None:
     """AGG-9, AGG-52."""
     coding = StepCoding(Layout.uniform(300_000), get_codec(name), 10_000)
-    model, target = draw("normal", 0, 300_000), draw("normal", 1, 300_000)
+    model = draw("normal", 0, 300_000)
+    target = draw("normal", 1, 300_000)
     with inline():
         alone = coding.encode(target.copy(), model, None)[0]
     with spread():

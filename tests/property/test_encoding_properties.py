@@ -30,23 +30,28 @@ PLAIN = {
 
 
 def strategy(hint):
-    """Values of an annotation, by its meaning as spec/WIRE.md tells it."""
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    """Values of an annotation, by its meaning in spec/WIRE.md."""
     if hint in PLAIN:
         return PLAIN[hint]
+
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is Annotated:
-        meaning, bits = arguments[1], 8 * arguments[1].size
+        meaning = arguments[1]
+        bits = 8 * meaning.size
         if arguments[0] is bytes:
             return st.binary(min_size=meaning.size, max_size=meaning.size)
         return st.integers(-(2 ** (bits - 1)), 2 ** (bits - 1) - 1) if meaning.signed else st.integers(0, 2**bits - 1)
     if origin is Literal:
         return st.sampled_from(arguments)
+
     if origin is tuple:
         return st.lists(strategy(arguments[0]), max_size=3).map(tuple)
     if origin is dict:
         return st.dictionaries(strategy(arguments[0]), strategy(arguments[1]), max_size=3)
     if origin in (typing.Union, types.UnionType):
         return st.one_of(st.none(), strategy(arguments[0]))
+
     if issubclass(hint, enum.IntEnum):
         return st.sampled_from(hint)
     hints = typing.get_type_hints(hint, include_extras=True)

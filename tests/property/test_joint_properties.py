@@ -25,7 +25,8 @@ from flobc.protocol.trust_policies import credit, effective_trust
 
 UPDATES = 5
 DEFAULT = ScoringParams()
-OUTVOTED, BELIEVED = 0, 500_000
+OUTVOTED = 0
+BELIEVED = 500_000
 """Shares of the others' progress that lone updates may undo."""
 PENALTY = TrustParams(policy="penalty")
 TRAINER = b"t" * 32

@@ -95,6 +95,7 @@ def change(tree, donor, draw):
     new = str(draw.choice(PurePosixPath(other).parents) / draw.choice((foreign, draw.choice(NAMES))))
     part = str(draw.choice((name, *PurePosixPath(name).parents[:-1])))
     inside = [each for each in tree if f"{each}/".startswith(f"{part}/")]
+
     match draw.choice(("add", "remove", "rename", "nest", "swap", "edit", "disguise")):
         case "add":
             tree[new] = donor[foreign]
@@ -155,6 +156,7 @@ def test_no_changed_file_passes_unnamed(genuine, kind, tmp_path):
     before = verify(folder, kind, options)
     proven = [name for name in original if not is_named(name, before)]
     assert len(proven) == before["files"]["proven"] >= 5
+
     # A whole genuine folder of another kind is no forgery.
     true_files = {item for tree, others in genuine.values() if others == options for item in tree.items()}
     outcomes = Counter()
@@ -165,6 +167,7 @@ def test_no_changed_file_passes_unnamed(genuine, kind, tmp_path):
             change(tree, genuine[draw.choice(KINDS)][0], draw)
         if draw.random() < 0.7:
             repair_manifests(tree)
+
         write_tree(tree, folder)
         tree = read_tree(folder)
         if kind == "study" and any(name not in tree for name in original if name.startswith(("reports/", "statuses/"))):
@@ -172,13 +175,16 @@ def test_no_changed_file_passes_unnamed(genuine, kind, tmp_path):
             tree |= {
                 name: content for name, content in original.items() if name.startswith(("results", "tables/", "flobc-"))
             }
+
         answer = verify(folder, kind, options)
         outcomes[answer is None] += 1
         if answer is None:
             continue
+
         given = {name: content for name, content in tree.items() if kind != "export" or name.startswith("chain.zip/")}
         assert not [name for name, _ in given.items() - true_files if not is_named(name, answer)], seed
         for name in set(proven) - given.keys():  # a copy may lack a file, but then it proves less
             is_less = answer["kind"] != before["kind"] or answer["files"]["proven"] < len(proven)
             assert is_less or is_named(name, answer), (seed, name)
+
     assert len(outcomes) == 2, "some forgeries are refused, and some are named"

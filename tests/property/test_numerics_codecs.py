@@ -35,7 +35,7 @@ def encode(delta, codec, chunk_size=128, **options):
 
 
 def receive(encoded, codec, chunk_size=128):
-    """The update as everybody else has it."""
+    """The update as its receivers decode it."""
     return decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size).update
 
 
@@ -55,25 +55,24 @@ def test_receivers_decode_what_the_sender_says(codec, delta, chunk_size):
     encoded = encode(delta, codec, chunk_size, base_model=BaseModel(model, 2))
     received = decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size)
     assert received.norm == encoded.norm
+
     candidate = build_candidate(model, received.update, LAYOUT, 2).tobytes()
     assert encoded.candidate.tobytes() == candidate
     overwritten = delta.copy()
     assert encode(overwritten, codec, chunk_size, base_model=BaseModel(model, 2, overwritten)).chunks == encoded.chunks
     assert overwritten.tobytes() == candidate
-    assert (
-        decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size, BaseModel(model, 2)).update.tobytes()
-        == candidate
-    )
+    added = decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size, BaseModel(model, 2))
+    assert added.update.tobytes() == candidate
+
     bits, block = BLOCK_CODECS.get(codec, (15, 256))
     learnt = received.update[: LAYOUT.trained].tolist()
-    blocks = [
-        reference.encode_block(chunk[first : first + block], bits)
-        for start in range(0, len(learnt), chunk_size)
-        for chunk in [learnt[start : start + chunk_size]]
-        for first in range(0, len(chunk), block)
-    ]
+    blocks = []
+    for start in range(0, len(learnt), chunk_size):
+        part = learnt[start : start + chunk_size]
+        blocks += [reference.encode_block(part[first : first + block], bits) for first in range(0, len(part), block)]
     if codec not in ("sign", "sparse"):  # test_compressing_codecs.py checks their norms, which are exact
         assert received.norm == reference.norm(blocks, bits)
+
     for index, chunk in enumerate(encoded.chunks):
         start = index * chunk_size
         bounds = start, min(start + chunk_size, LAYOUT.size)
@@ -99,7 +98,8 @@ def test_float32_loses_nothing(delta):
 def test_block_codecs_round_half_to_even(codec, delta):
     """AGG-12, AGG-14; running statistics lose nothing (AGG-10)."""
     bits, block = BLOCK_CODECS[codec]
-    values, expected = delta[: LAYOUT.trained].tolist(), []
+    values = delta[: LAYOUT.trained].tolist()
+    expected = []
     for start in range(0, len(values), block):
         mantissas, exponent = reference.encode_block(values[start : start + block], bits)
         expected += [m * 2.0 ** (exponent - 127 - bits) for m in mantissas]
@@ -147,7 +147,8 @@ def test_arbitrary_bytes_are_a_fault_or_in_range(codec, payload, count):
 @given(value=any_float32)
 def test_every_float32_travels_or_is_refused(codec, value):
     """AGG-2, for all 2^32 bit patterns, as a running statistic beside a learnt parameter."""
-    delta, layout = np.array([1.0, value], np.float32), Layout(1, 2, 2)
+    delta = np.array([1.0, value], np.float32)
+    layout = Layout(1, 2, 2)
     if abs(value) < 2.0**127:
         wanted = value if abs(value) >= 2.0**-126 else 0.0
         assert (
@@ -166,7 +167,8 @@ def test_every_float32_travels_or_is_refused(codec, value):
 def test_error_feedback_keeps_what_rounding_loses(value):
     """AGG-15: twenty equal deltas add up to the truth within one rounding of the last."""
     delta = np.linspace(-1, 1, LAYOUT.size, dtype=np.float32) * np.float32(value)
-    residual, total = np.zeros(LAYOUT.size, np.float32), np.zeros(LAYOUT.size)
+    residual = np.zeros(LAYOUT.size, np.float32)
+    total = np.zeros(LAYOUT.size)
     for _ in range(20):
         encoded = encode(delta, "int16", residual=residual)
         residual = encoded.residual

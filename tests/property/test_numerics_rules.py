@@ -36,7 +36,8 @@ def shares(draw, count, equal):
 @st.composite
 def rounds(draw, minimum=1, maximum=9):
     """(model, updates, weights, discounts, keys, layout), all in Python's numbers but the layout."""
-    count, size = draw(st.integers(minimum, maximum)), draw(st.integers(1, 5))
+    count = draw(st.integers(minimum, maximum))
+    size = draw(st.integers(1, 5))
     trained = draw(st.integers(1, size))
     layout = Layout(trained, draw(st.integers(trained, size)), size)
     vector = st.lists(coordinates, min_size=size, max_size=size)
@@ -113,7 +114,8 @@ def find_taking(given_round):
 
 def without_far(given_round, byzantine=0):
     """AGG-31: the weights and the number of malicious updates that are left without the very long updates."""
-    weights, taking = given_round[2], find_taking(given_round)
+    weights = given_round[2]
+    taking = find_taking(given_round)
     kept = {i: weights[i] * sum(weights) // sum(weights[j] for j in taking) for i in taking}
     return kept, max(0, byzantine - sum(weight > 0 for weight in weights) + len(taking))
 
@@ -237,11 +239,14 @@ def test_the_stated_share_is_the_real_share(name, given_round, data):
     updates = np.hstack([np.diag(marks), np.clip(others, -4, 4)]).astype(np.float32)
     rule = RuleSpec(name, byzantine=data.draw(st.integers(0, 2)))
     clips = data.draw(st.lists(st.sampled_from([65536, 65536, 16384, 777, 0]), min_size=count, max_size=count))
+
     result = aggregate(rule, updates, weights, discounts, keys=keys, clips=clips)
+
     norms = measure_norms(updates, Layout.uniform(updates.shape[1]))
     assert are_shares_possible(rule, result.shares, weights=weights, discounts=discounts, norms=norms, clips=clips)
     real = result.model[:count].astype(np.float64) / marks * 2**20
     assert np.abs(real - np.array(result.shares.values) - 0.5).max() <= 0.6  # stated shares are rounded down
+
     selects = name in ("krum", "multi_krum", "excess_filter")
     near = sum(weights[at] for at, treatment in enumerate(result.shares.treatments) if treatment != "too_long")
     for at, treatment in enumerate(result.shares.treatments):
@@ -274,7 +279,8 @@ def test_order_does_not_matter(name, given_round, data):
     """AGG-9: any permutation gives the same bytes and the same selection."""
     order = data.draw(st.permutations(range(len(given_round[1]))))
     rule = RuleSpec(name, trim_ppm=200_000, byzantine=1, selected=2)
-    first, second = run(rule, given_round), run(rule, given_round, order)
+    first = run(rule, given_round)
+    second = run(rule, given_round, order)
     assert first.model.tobytes() == second.model.tobytes()
     assert get_selected(first) == tuple(sorted(order[at] for at in get_selected(second)))
     assert first.shares.rule_used == second.shares.rule_used

@@ -100,8 +100,8 @@ class History:
         self.away: set[bytes] = set()
         self.number = 1
 
-    def start(self, who: Identity, log: Log) -> Validator:
-        return Validator(0, who, self.genesis, log, lambda *_: 0)
+    def start(self, signer: Identity, log: Log) -> Validator:
+        return Validator(0, signer, self.genesis, log, lambda *_: 0)
 
     def list_on(self, log: Log) -> list[Validator]:
         return [one for one in (*self.honest, *self.twins) if one.log is log]

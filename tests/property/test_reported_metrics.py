@@ -101,6 +101,7 @@ def test_classes(loss, last, classes, unknown, seed, count):
     known = labels != unknown
     y = labels[known]
     each = range(classes)
+
     groups = [
         (["accuracy", sk.accuracy_score], lambda p: np.mean(p.argmax(1) == y)),
         (
@@ -118,6 +119,7 @@ def test_classes(loss, last, classes, unknown, seed, count):
         ([sk.log_loss], lambda p: -np.log(p[range(len(y)), y]).mean()),
         (["perplexity", tm.text.Perplexity()], lambda p: np.exp(-np.log(p[range(len(y)), y]).mean())),
     ]
+
     table = [(metric, lambda z, f=f: f(softmax(z[known], 1))) for metrics, f in groups for metric in metrics]
     check(loss, linear(classes, last), Examples(features, labels), table, seed)
 
@@ -142,6 +144,7 @@ def test_flags(loss, last, width, seed, count):
     features, noisy = draw(seed, count, 3)
     y = (noisy[:, :width] > 0.5).astype(np.float32)
     kind = {"task": "binary"} if width == 1 else {"task": "multilabel", "num_labels": width, "average": "macro"}
+
     groups = [
         (
             ["accuracy", tm.Accuracy(**kind), monai.metrics.ConfusionMatrixMetric(metric_name="accuracy")],
@@ -157,6 +160,7 @@ def test_flags(loss, last, width, seed, count):
         ),
         ([lambda y_true, y_score: np.abs(y_true - y_score).mean()], lambda z: np.abs(y - expit(z)).mean()),
     ]
+
     table = [(metric, compute) for metrics, compute in groups for metric in metrics]
     check(loss, linear(width, last), Examples(features, y), table, seed)
 
@@ -221,10 +225,11 @@ def test_masks(build_loss, last, channels, seed, count):
     y = decide(noisy)
     y[::4] = 0  # healthy scans
     pooled = tm.segmentation.DiceScore(len(each) + 1, False, "macro", aggregation_level="global")
+    binary_f1 = ["f1", "f1_micro", tm.F1Score("binary")]
     groups = [
         (["accuracy"], lambda found: np.mean(found == y)),
         (
-            ["dice", pooled, *["f1", "f1_micro", tm.F1Score("binary")] * (channels == 1)],
+            ["dice", pooled, *binary_f1] if channels == 1 else ["dice", pooled],
             lambda found: np.mean([dice(y == c, found == c) for c in each]),
         ),
         (["iou"], lambda found: np.mean([np.mean((y == found)[(y == c) | (found == c)]) for c in each])),
@@ -254,7 +259,7 @@ def test_survival(seed):
 
 
 @pytest.mark.slow
-def test_libraries_give_no_figure_for_masks_without_a_lesion():
+def test_libraries_give_no_metric_for_masks_without_a_lesion():
     """Each of them returns 0, which would be the worst Dice, and the best distance."""
     monai, tm = import_libraries()
     metrics = ["dice", "f1", sk.recall_score, tm.MetricCollection([tm.AUROC("binary"), tm.JaccardIndex("binary")])]

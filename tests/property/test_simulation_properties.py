@@ -33,8 +33,10 @@ def scenarios(draw: st.DrawFn) -> str:
         f"trainers: 5, validators: 4, rounds: 3, round_timeout: 3s, time_limit: 10min, seed: {draw(st.integers(0, 99))}"
     )
     participation = draw(st.sampled_from(("", ", participation: 60%")))
+
     victim = draw(st.integers(0, 3))
-    start, length = draw(st.integers(0, 3_000)), draw(st.integers(1, 6_000))
+    start = draw(st.integers(0, 3_000))
+    length = draw(st.integers(1, 6_000))
     fate = draw(
         st.sampled_from(
             (
@@ -47,6 +49,7 @@ def scenarios(draw: st.DrawFn) -> str:
             )
         )
     )
+
     return "\n".join(
         (
             f"run: {{{run}, {draw(st.sampled_from(SYNCS))}{participation}}}",
@@ -97,10 +100,14 @@ def draw_changing_scenario(seed: int) -> str:
         f"{{at: {at_ms[1]}ms, what: join, validators: [4, 5]}}",
         f"{{at: {at_ms[2]}ms, what: remove, validators: {leaving}, trainers: [0]}}",
     ]
+
     attack = draw.choice(("equivocating", "equivocating", "random", "silent"))
     if attack != "silent":  # then the chain can spare one more, which goes before its removal is in force
         attack = draw.choice((attack, ""))
-        events += [] if attack else [f"{{at: {at_ms[2] + 1}ms, what: leave, validators: [{leaving[0]}]}}"]
+        if not attack:
+            events.append(f"{{at: {at_ms[2] + 1}ms, what: leave, validators: [{leaving[0]}]}}")
+    attackers = f"{attack}@0.15" if attack else ""
+
     return "\n".join(
         (
             f"run: {{trainers: 3, validators: 7, rounds: 14, round_timeout: 3s, time_limit: 10min, seed: {seed}, "
@@ -108,7 +115,7 @@ def draw_changing_scenario(seed: int) -> str:
             f"network: {{validators: {{latency: {draw.choice(LATENCIES[:3])}}}, loss: {draw.choice(SHARES[:2])}, "
             f"retry: 100ms, duplication: {draw.choice(SHARES)}, reordering: {draw.choice(SHARES)}, held_back: 400ms}}",
             f"churn: {{events: [{', '.join(events)}]}}",
-            f"attacks: {{validators: [{attack and f'{attack}@0.15'}]}}",
+            f"attacks: {{validators: [{attackers}]}}",
         )
     )
 
@@ -118,7 +125,7 @@ def draw_changing_scenario(seed: int) -> str:
     [range(1), pytest.param(range(1, 16), marks=pytest.mark.slow), pytest.param(range(1000), marks=pytest.mark.soak)],
     ids=["1", "16", "1000"],
 )
-def test_chains_go_on_and_verify_while_validators_change(seeds: range) -> None:
+def test_chains_continue_and_verify_while_validators_change(seeds: range) -> None:
     """CHAIN-13..CHAIN-18: with a validator that lies or departs. No honest one is convicted."""
     changes = 0
     for seed in seeds:

@@ -66,17 +66,21 @@ def run_studies(random):
     """Return the studies of one sequence that have started."""
     sites = Sites("require_secure_aggregation: true, approve: [{code: none}]", slots=8)
     proposals = list(draw_proposals(random))
+
     started = []
     while proposals:
         at_once = [proposals.pop(0) for _ in range(min(len(proposals), random.randint(1, 3)))]
         for proposal in at_once:
-            sites.publish(record := sign("north", proposal))
+            record = sign("north", proposal)
+            sites.publish(record)
             if "north" in proposal.sites:
                 sites.publish(sign("north", Consent(record.digest, identity("north").public_key, None, 0)))
         let_others_answer(sites)
+
         for proposal in at_once:
             sites.publish(sign("north", build_start(sites.board.find_study(proposal.name))))
         let_others_answer(sites)
+
         for study in filter(None, (sites.board.find_study(proposal.name).started for proposal in at_once)):
             started.append(study)
             end = Status(study.proposed.id, random.choice(["finished", "failed", "withdrawn"]))

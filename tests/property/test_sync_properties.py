@@ -77,7 +77,7 @@ def test_nothing_spins(params, active, events):
 
 @given(params_strategy, active_strategy, events_strategy)
 def test_a_round_with_enough_always_ends(params, active, events):
-    """SYNC-6 to SYNC-8: once enough are decided, expiries alone close the round; nobody can hold it open."""
+    """SYNC-6 to SYNC-8: once enough are decided, expiries alone close the round; no trainer can hold it open."""
     enough = [0] * params.min_updates
     decision = play(params, active, [*events, *enough, EXPIRE, EXPIRE, EXPIRE, EXPIRE])[-1][1]
     assert isinstance(decision, Close)
@@ -113,7 +113,7 @@ def test_another_decided_update_keeps_a_closed_round_closed(params, active, even
 
 @given(params_strategy, active_strategy, events_strategy, arrivals_strategy)
 def test_an_adaptive_round_always_ends(params, active, events, arrivals):
-    """SYNC-2, SYNC-6 to SYNC-8: whatever the last round was like, nobody can hold this one open."""
+    """SYNC-2, SYNC-6 to SYNC-8: whatever the last round was like, no trainer can hold this one open."""
     params = replace(params, scheme="adaptive")
     enough = [0] * params.min_updates
     history = play(params, active, [*events, *enough, EXPIRE, EXPIRE, EXPIRE, EXPIRE], arrivals)

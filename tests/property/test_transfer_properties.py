@@ -49,7 +49,7 @@ def spoil(piece: UpdateChunk, how: int, junk: bytes) -> UpdateChunk:
 
 @st.composite
 def merged_streams(draw: st.DrawFn) -> tuple[list[Payload], list[Piece]]:
-    """Several trainers' payloads in one stream: each one's own order is kept, all else is anybody's choice.
+    """Several trainers' payloads in one stream: each one's own order is kept, all else is arbitrary.
 
     Before and between come copies of earlier records, spoilt chunks, and chunks before their headers.
     """
@@ -61,6 +61,7 @@ def merged_streams(draw: st.DrawFn) -> tuple[list[Payload], list[Piece]]:
     queues = [read(payload) for payload in payloads]
     everything = [piece for queue in queues for piece in queue]
     chunks = [piece for piece in everything if isinstance(piece, UpdateChunk)]
+
     stream: list[Piece] = []
     while any(queues):
         match draw(st.integers(0, 4)):
@@ -121,7 +122,7 @@ def test_a_size_that_the_header_does_not_sign_never_comes_out(chunks: tuple[byte
     assert is_empty(assembler)
 
 
-def test_a_trainer_that_finishes_nothing_holds_a_few_updates_and_nobody_elses() -> None:
+def test_a_trainer_that_finishes_nothing_holds_a_few_updates_and_displaces_no_other_trainers() -> None:
     assembler = Assembler(want_all)
     other = build_payload(trainer=1, chunks=(b"one", b"two"))
     other_pieces = read(other)
@@ -146,10 +147,11 @@ def test_what_is_known_of_finished_updates_is_bounded() -> None:
     assert is_empty(assembler)
 
 
-def test_what_nobody_wants_is_not_held() -> None:
+def test_an_unwanted_update_is_not_held() -> None:
     wanted: Callable[[UpdateHeader], bool] = lambda header: header.k == 1  # noqa: E731
     assembler = Assembler(wanted)
-    refused, taken = build_payload(k=0), build_payload(k=1)
+    refused = build_payload(k=0)
+    taken = build_payload(k=1)
     assert not any(assembler.take(piece) for piece in read(refused))
     assert is_empty(assembler)
     for piece in read(taken)[:-1]:

@@ -79,7 +79,7 @@ def test_plus_stays_between_floor_and_cap(history):
 
 
 @given(histories(plus_params))
-def test_plus_joining_moves_nobody(history):
+def test_plus_joining_changes_no_other_trust(history):
     """TRUST-11."""
     params, states = history
     newcomer = b"\xff" * 32
@@ -109,7 +109,7 @@ def test_crediting_leaves_the_given_state_alone(data):
 
 @given(st.data())
 def test_plus_only_faults_and_losses_lower_trust(data):
-    """TRUST-16, TRUST-17: lateness and silence cost nothing to anybody at or below the initial trust."""
+    """TRUST-16, TRUST-17: lateness and silence cost nothing at or below the initial trust."""
     params, states = data.draw(histories(plus_params))
     results = data.draw(st.lists(results_of(tuple(states[-1].entries), 9)))
     after = credit(params, states[-1], results, 9)

@@ -99,11 +99,13 @@ def _finish(sites, settings, task, prepared, proof):
         deps = EngineDeps(prepared, build_shards(settings, task), stores, Observer(), 1, None)
         with closing(SimulationEngine(settings, deps)) as engine:
             engine.run(_ROUNDS)
+
         reader = StoresReader(prepared.genesis, stores)
         reader.study_proof = encode_document(proof)
         result = Path(scratch)
         export_folder(reader, result / MODEL, choose_height(reader))
         export_chain(reader, result / CHAIN, payloads=False)
+
         last = {header.trainer: header for header in reader.require_block(_ROUNDS).body.headers}
         for seed, (site, trainer) in enumerate(zip(sites.values(), prepared.trainers, strict=True)):
             work = site.root / "studies" / name / "work"
@@ -113,6 +115,7 @@ def _finish(sites, settings, task, prepared, proof):
             figures = draw_figures("binary", 200, seed=seed)
             (work / MEASUREMENT).write_text(SiteMeasurement(figures=figures).model_dump_json())
             _pack(result, work / RESULT)
+
     sites.settle()
     sites.settle()
 
@@ -125,6 +128,7 @@ def _make_sites(folder):
     for name in NAMES:
         sites[name] = MemorySite(sites, name)
         sites[name].directory.policy.write_text(_POLICY)
+
     with running(sites):
         _finish(sites, *_propose(sites, "relapse", "patients"))
         _finish(sites, *_propose(sites, "private", "genomes", dp_epsilon=3))
@@ -132,6 +136,7 @@ def _make_sites(folder):
         assert main(["study", "export", "relapse", f"--out={folder / 'results'}", f"--dir={sites['north'].root}"]) == 0
         write_board(sites)
         overview = sites["north"].overview
+
     return {
         "federation": sites.federation.id.hex(),
         "time_s": sites.now_s,

@@ -102,7 +102,8 @@ def encode_block(values: list[float], bits: int) -> tuple[list[int], int]:
     if peak < 2.0**-95:
         return [0] * len(values), 0
     exponent = frexp(peak)[1] + 127
-    limit, unit = (1 << bits) - 1, Fraction(2) ** (exponent - 127 - bits)
+    limit = (1 << bits) - 1
+    unit = Fraction(2) ** (exponent - 127 - bits)
     return [min(max(round(Fraction(value) / unit), -limit), limit) for value in values], exponent
 
 
@@ -130,7 +131,8 @@ def geometric_median_shares(updates: list[list[int]], weights: list[int]) -> lis
 
 def centered_clipping_shares(updates: list[list[int]], weights: list[int]) -> list[int]:
     """AGG-28."""
-    shares, mass = [0] * len(weights), sum(weights)
+    shares = [0] * len(weights)
+    mass = sum(weights)
     for _ in range(3):
         lengths = _distances(updates, shares, ONE)
         bound = sorted(lengths)[(len(lengths) - 1) // 2]

@@ -20,14 +20,20 @@ def replay(reader: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
     """
     genesis = reader.genesis
     state = build_initial_state(genesis)
-    log, models, payloads, blocks = MemoryLog(), MemoryModels(), MemoryPayloads(), MemoryBlocks(state.head_digest)
+    log = MemoryLog()
+    models = MemoryModels()
+    payloads = MemoryPayloads()
+    blocks = MemoryBlocks(state.head_digest)
+
     first = reader.model(genesis.initial_model)
     assert first is not None
     models.put(genesis.initial_model, first)
+
     payload_reader = PayloadReader(genesis, reader.keys, reader.secrets)
     engine = LearningEngine(get_task(genesis.task), genesis, models, payloads.get, reader=payload_reader)
     follower = SharedLog(log, state)
     follower.subscribe(on_commit=lambda state: blocks.append(state.head))
+
     made = {0: state.head.header}
     for record in reader.records():
         log.append(record)
@@ -35,10 +41,12 @@ def replay(reader: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
         closed = follower.state.closed
         if closed is None or closed.height in made or closed.height > reader.height:
             continue
+
         for decision in closed.body.decisions:
             payload = reader.payload(decision.update)
             assert payload is not None, f"the payload of {decision.update.hex()[:12]} is not in {reader.name}"
             payloads.put(decision.update, payload)
         made[closed.height] = closed.build_proposal(engine.aggregate(closed, made[closed.height - 1])).header
-    actual = [block for height in range(1, blocks.height + 1) if (block := blocks.get(height)) is not None]
+
+    actual = [block for block in map(blocks.get, range(1, blocks.height + 1)) if block is not None]
     return actual, {height: header.model for height, header in made.items()}

@@ -105,6 +105,7 @@ def build_genesis(
     if params.admission.mode == "invite":
         admission: AdmissionParams = replace(params.admission, operator=OPERATOR.public_key)
         params = replace(params, admission=admission)
+
     members = {"validator": identities("validator", validators), "trainer": identities("trainer", trainers)}
     return Genesis(
         version=PROTOCOL_VERSION,
@@ -114,8 +115,8 @@ def build_genesis(
         salt=digest("salt", salt),
         model=MODEL,
         initial_model=digest("model", 0),
-        validators=tuple(one.public_key for one in identities("validator", validators)),
-        trainers=tuple(one.public_key for one in identities("trainer", trainers)),
+        validators=tuple(one.public_key for one in members["validator"]),
+        trainers=tuple(one.public_key for one in members["trainer"]),
         params=params,
         names={one.public_key: f"{role}-{at}" for role, nodes in members.items() for at, one in enumerate(nodes)},
     )
@@ -142,9 +143,8 @@ def build_batch(state: ChainState, key: bytes, headers: tuple[UpdateHeader, ...]
 
 def read_votes(state: ChainState, batch: VoteBatch) -> list[Vote]:
     """The votes that a batch has in this state."""
-    return [
-        Vote(update, own.score, own.fault, own.elapsed_ms) for update, own in unpack_votes(state.core.pending, batch)
-    ]
+    verdicts = unpack_votes(state.core.pending, batch)
+    return [Vote(update, verdict.score, verdict.fault, verdict.elapsed_ms) for update, verdict in verdicts]
 
 
 def fingerprint(state: ChainState) -> tuple[bytes, bytes, str]:
@@ -165,8 +165,6 @@ class Chain:
         self.log: list[bytes] = []
         self.blocks: list[Block] = []
 
-    # What peers say.
-
     def send(self, record: bytes | Record) -> bytes:
         """Apply a record as it is and return its bytes."""
         data = record if isinstance(record, bytes) else encode_record(record)
@@ -177,26 +175,27 @@ class Chain:
             self.blocks.append(self.state.head)
         return data
 
-    def say(self, message: Signed, who: Identity) -> bytes:
-        return self.send(sign(message, who))  # type: ignore[type-var,arg-type]
+    def say(self, message: Signed, signer: Identity) -> bytes:
+        return self.send(sign(message, signer))  # type: ignore[type-var,arg-type]
 
     def update(self, trainer: int | Identity, base: int | None = None, k: int = 0, **changes: Any) -> UpdateHeader:
         """A trainer's signed header from ``base`` (default: the head); no record of the log."""
-        who = self.trainers[trainer] if isinstance(trainer, int) else trainer
+        signer = self.trainers[trainer] if isinstance(trainer, int) else trainer
         base = self.state.height if base is None else base
+
         header = UpdateHeader(
             chain=self.state.chain,
-            trainer=who.public_key,
+            trainer=signer.public_key,
             base_height=base,
             k=k,
             num_examples=100,
             codec=self.state.params.codec,
             norm=1000,
-            payload_root=digest("payload", who.public_key, base, k),
+            payload_root=digest("payload", signer.public_key, base, k),
             num_chunks=1,
             size_bytes=9,
         )
-        return sign(replace(header, **changes), who)
+        return sign(replace(header, **changes), signer)
 
     def build_vote(
         self, validator: int, update: UpdateHeader, score: int = 0, fault: Fault = Fault.NONE, headers: bool = True
@@ -221,17 +220,18 @@ class Chain:
 
     def report(self, validator: int, loss: int, metric: int = 0, height: int | None = None) -> bytes:
         report = BaseReport(self.state.core.height if height is None else height, loss, metric)
-        who = self.validators[validator]
-        return self.say(VoteBatch(self.state.chain, who.public_key, report, (), ()), who)
+        signer = self.validators[validator]
+        return self.say(VoteBatch(self.state.chain, signer.public_key, report, (), ()), signer)
 
     def timeout(self, validator: int | Identity, height: int | None = None, step: int | None = None) -> bytes:
-        who = self.validators[validator] if isinstance(validator, int) else validator
+        signer = self.validators[validator] if isinstance(validator, int) else validator
         core = self.state.core
         height = core.height + 1 if height is None else height
         if step is None:
             scoring = self.state.scoring
-            step = (scoring and get_timer_step(self.state, scoring)) or core.step
-        return self.say(Timeout(self.state.chain, who.public_key, height, step), who)
+            pass_step = None if scoring is None else get_timer_step(self.state, scoring)
+            step = core.step if pass_step is None else pass_step
+        return self.say(Timeout(self.state.chain, signer.public_key, height, step), signer)
 
     def build_assessment(
         self,
@@ -243,13 +243,21 @@ class Chain:
 
         ``losses`` may name ``parent`` and ``constant`` (default 1), and ``model`` (0.875). Novelties equal the scores.
         """
-        scoring, key = self.state.scoring, self.validators[validator].public_key
+        scoring = self.state.scoring
         assert scoring is not None, "no round is being scored"
+
         indices = {one.public_key: at for at, one in enumerate(self.trainers)}
         trainers = [indices.get(scoring.body.decisions[at].trainer, -1) for at in scoring.body.scored]
         cosines = tuple(round((scores or {}).get(at, USEFUL) * SCORE_ONE) for at in trainers)
-        parent, model = encode_loss(losses.get("parent", 1.0)), encode_loss(losses.get("model", 0.875))
-        measured = Measurement(parent, model, cosines, cosines, encode_loss(losses.get("constant", 1.0)))
+
+        measured = Measurement(
+            parent=encode_loss(losses.get("parent", 1.0)),
+            model=encode_loss(losses.get("model", 0.875)),
+            scores=cosines,
+            novelties=cosines,
+            constant=encode_loss(losses.get("constant", 1.0)),
+        )
+        key = self.validators[validator].public_key
         return Assessment(self.state.chain, key, scoring.height, scoring.number, measured)
 
     def assess(
@@ -260,7 +268,8 @@ class Chain:
     ) -> None:
         """These validators (default: all that the pass waits for) assess it alike; see ``build_assessment``."""
         if by is None:
-            core, scoring = self.state.core, self.state.scoring
+            core = self.state.core
+            scoring = self.state.scoring
             assert scoring is not None, "no round is being scored"
             done = (*core.muted, *core.absent, *scoring.current.measurements)
             by = [at for at, one in enumerate(self.validators) if one.public_key not in done]
@@ -276,15 +285,15 @@ class Chain:
         assert self.state.closed is not None, "no round is closed"
         result = replace(build_result(self.state.closed, model), **changes)
         header = compute_header_digest(self.state.closed.build_proposal(result).header)
-        who = self.validators[validator]
-        return self.say(Ready(self.state.chain, who.public_key, self.state.closed.height, header, result), who)
+        signer = self.validators[validator]
+        return self.say(Ready(self.state.chain, signer.public_key, self.state.closed.height, header, result), signer)
 
     def build_seal(self, validator: int, model: bytes, **changes: Any) -> Seal:
         assert self.state.closed is not None, "no round is closed"
         result = replace(build_result(self.state.closed, model), **changes)
         header = compute_header_digest(self.state.closed.build_proposal(result).header)
-        who = self.validators[validator]
-        return sign(Seal(self.state.chain, who.public_key, self.state.closed.height, header), who)
+        signer = self.validators[validator]
+        return sign(Seal(self.state.chain, signer.public_key, self.state.closed.height, header), signer)
 
     def seal(self, validator: int, model: bytes, **changes: Any) -> bytes:
         return self.send(self.build_seal(validator, model, **changes))
@@ -297,25 +306,24 @@ class Chain:
 
     def join(
         self,
-        who: Identity,
+        signer: Identity,
         invitation: Invitation | None = None,
         secret: Identity | None = None,
         name: str = "joiner",
     ) -> bytes:
-        """``who`` asks to be let in; ``secret`` countersigns."""
-        join = Join(self.state.chain, who.public_key, name, invitation)
+        """``signer`` asks for admission; ``secret`` countersigns."""
+        join = Join(self.state.chain, signer.public_key, name, invitation)
         if invitation is not None and secret is not None:
-            message = countersigning_bytes(self.state.chain, who.public_key, invitation.invite_key, name)
+            message = countersigning_bytes(self.state.chain, signer.public_key, invitation.invite_key, name)
             join = replace(join, countersignature=secret.sign(message))
-        return self.say(join, who)
+        return self.say(join, signer)
 
     def build_presence(self, trainer: int, status: Status, **changes: Any) -> Presence:
         """A trainer's next signed Presence; no record of the log."""
-        who = self.trainers[trainer]
-        number = self.state.core.trainers[who.public_key].presence_number + 1
-        return sign(
-            replace(Presence(self.state.chain, who.public_key, self.state.height, number, status), **changes), who
-        )
+        signer = self.trainers[trainer]
+        number = self.state.core.trainers[signer.public_key].presence_number + 1
+        presence = Presence(self.state.chain, signer.public_key, self.state.height, number, status)
+        return sign(replace(presence, **changes), signer)
 
     def announce(self, trainer: int, status: Status) -> bytes:
         return self.send(self.build_presence(trainer, status))
@@ -323,10 +331,8 @@ class Chain:
     def evidence(self, first: UpdateHeader | Seal, second: UpdateHeader | Seal) -> Evidence:
         return build_evidence(encode_record(first), encode_record(second))
 
-    # Whole steps.
-
     def close_round(self, *trainers: int, score: int = 100_000) -> None:
-        """These trainers' updates (default: everybody's) get a quorum of votes, then deadlines close the round.
+        """These trainers' updates (default: all) get a quorum of votes, then deadlines close the round.
 
         With joint scoring, all validators find every update useful.
         """
@@ -335,12 +341,15 @@ class Chain:
             self.assess()
 
     def fix_updates(self, *updates: UpdateHeader, score: int = 0) -> None:
-        """These updates (default: one of everybody) get a quorum of votes, then deadlines end the open round."""
+        """These updates (default: one of each trainer) get a quorum of votes, then deadlines end the open round."""
         for update in updates or [self.update(trainer) for trainer in self.trainers]:
-            if (self.state.closed or self.state.scoring) is None:
+            if self._is_round_open():
                 self.votes(update, *[score] * self.state.quorum)
-        while (self.state.closed or self.state.scoring) is None:
+        while self._is_round_open():
             self.expire()
+
+    def _is_round_open(self) -> bool:
+        return self.state.closed is None and self.state.scoring is None
 
     def commit(self, model: bytes | None = None, **changes: Any) -> Block:
         """A quorum gets ready with the closed round's model and seals it. ``changes`` alter the result."""
@@ -358,19 +367,20 @@ class Chain:
 
     @contextmanager
     def refuses(self, rule: str) -> Iterator[None]:
-        """What is said inside breaks ``rule`` and changes nothing (CHAIN-11)."""
-        before, seen = self.state, fingerprint(self.state)
+        """Expect that the record which is sent inside breaks ``rule``, and changes nothing (CHAIN-11)."""
+        before = self.state
+        contents = fingerprint(self.state)
+
         with pytest.raises(RemoteProtocolError) as caught:
             yield
+
         assert caught.value.rule == rule, str(caught.value)
         assert self.state is before
-        assert fingerprint(self.state) == seen
-
-    # What the chain answers.
+        assert fingerprint(self.state) == contents
 
     def trust(self, trainer: int | Identity) -> int:
-        who = self.trainers[trainer] if isinstance(trainer, int) else trainer
-        return self.state.core.trust.entries[who.public_key].trust
+        signer = self.trainers[trainer] if isinstance(trainer, int) else trainer
+        return self.state.core.trust.entries[signer.public_key].trust
 
     def outcomes(self, block: Block | None = None) -> list[tuple[int, str]]:
         """(trainer's index, reason) per decision of a block (default: the last), in log order."""

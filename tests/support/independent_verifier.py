@@ -152,17 +152,20 @@ def check_blocks(genesis, encoded, chain):
     require(wire.digest(genesis, "Genesis") == chain, "CHAIN-1")
     blocks = [wire.decode(data, "Block") for data in encoded]
     validators = genesis["validators"]
+
     digest = None
     for height, block in enumerate(blocks, 1):
         header = block["header"]
         require((header["chain"], header["height"], block["version"]) == (chain, height, 1), "CHAIN-8")
         require(digest in (None, header["parent"]) and header["validators"] == validators, "CHAIN-8")
+
         digest = wire.digest(header, "Header")
         signers = [seal["validator"] for seal in block["certificate"]]
         require(signers == sorted({*signers} & {*validators}) and 3 * len(signers) > 2 * len(validators), "CHAIN-6")
         for seal in block["certificate"]:
             require((seal["chain"], seal["height"], seal["header"]) == (chain, height, digest), "CHAIN-6")
             require_signature(seal["validator"], seal["signature"], wire.cover(seal, "Seal"))
+
         check_body(wire, header, block["body"])
         validators = (header["next_configuration"] or header)["validators"]
     return blocks
@@ -174,6 +177,7 @@ def verify_export(path, chain):
         entries = {name: export.read(name) for name in sorted(export.namelist())}
     genesis = read_genesis(entries["genesis"])
     blocks = check_blocks(genesis, [data for name, data in entries.items() if name.startswith("blocks/")], chain)
+
     updates = [update for block in blocks for update in block["body"]["headers"]]
     for name, data in entries.items():
         if name.startswith("models/"):
@@ -183,6 +187,7 @@ def verify_export(path, chain):
             update = CHAINS.decode(record[1:], RECORDS[record[0]])
             root = compute_root([blake3(chunk).digest() for chunk in chunks])
             require(update in updates and update["payload_root"] == root, "WIRE-16")
+
     for frame in split_frames(entries["log"], extra=4):
         require(zlib.crc32(frame[4:]).to_bytes(4) == frame[:4], "CHAIN-44")
     return CHAINS.digest(blocks[-1]["header"], "Header")
@@ -192,9 +197,11 @@ def verify_model(folder, chain):
     """Return the digest of a model whose tensors are all trained, and in float32."""
     genesis = read_genesis((folder / "genesis").read_bytes())
     blocks = check_blocks(genesis, split_frames((folder / "flobc.blocks").read_bytes()), chain)
+
     vector = io.BytesIO((folder / "flobc.vector").read_bytes())
     digest = compute_model_digest(genesis, vector.getvalue())
     require(digest == (blocks[-1]["header"]["model"] if blocks else genesis["initial_model"]), "CHAIN-37")
+
     file = io.BytesIO((folder / "model.safetensors").read_bytes())
     index = json.loads(take(file, int.from_bytes(take(file, 8), "little")))
     values = file.read()
@@ -208,6 +215,7 @@ def verify_model(folder, chain):
 def check_federation(file, federation):
     """Return the members' keys by name, for the digest of each version."""
     require(STUDIES.digest(file["first"], "FederationVersion") == federation, "STUDY-2")
+
     versions = {}
     parent = None
     for change in ({"version": file["first"]}, *file["changes"]):
@@ -215,11 +223,13 @@ def check_federation(file, federation):
         digest = STUDIES.digest(version, "FederationVersion")
         for card in version["cards"]:
             require_signature(card["key"], card["signature"], STUDIES.cover(card, "Card"))
+
         if parent is not None:
             approving = {item["site"] for item in change["approvals"]} & {*versions[parent].values()}
             require(version["parent"] == parent and 3 * len(approving) > 2 * len(versions[parent]), "STUDY-2")
             for item in change["approvals"]:
                 require_signature(item["site"], item["signature"], tag("Approval") + bytes.fromhex(digest))
+
         versions[digest] = {card["name"]: card["key"] for card in version["cards"]}
         parent = digest
     return versions
@@ -249,21 +259,25 @@ def verify_study(folder, federation):
     study, proposal = check_record(proof["proposal"], "Proposal", federation)
     keys = check_federation(proof["federation"], federation)[proposal["version"]]
     require(proof["proposal"]["site"] in keys.values(), "STUDY-3")
+
     require({record["site"] for record in proof["consents"]} <= {keys[name] for name in proposal["sites"]}, "STUDY-5")
     consents = [check_record(record, "Consent", federation)[1] for record in proof["consents"]]
     start = {"study": study, "consents": proof["consents"], "signature": proof["start_signature"]}
     salt, _ = check_shown(start, "Start", proof["proposal"]["site"], federation)
-    nodes = {f"{role}s": sorted(filter(None, (each[role] for each in consents))) for role in ("trainer", "validator")}
+
     sites = {key: name for name, key in keys.items()}
-    names = {
-        consent[role]: sites[record["site"]]
-        for record, consent in zip(proof["consents"], consents, strict=True)
-        for role in ("trainer", "validator")
-        if consent[role]
-    }
+    nodes = {}
+    names = {}
+    for role in ("trainer", "validator"):
+        nodes[f"{role}s"] = sorted(consent[role] for consent in consents if consent[role])
+        for record, consent in zip(proof["consents"], consents, strict=True):
+            if consent[role]:
+                names[consent[role]] = sites[record["site"]]
+
     chain = CHAINS.digest(proposal["genesis"] | nodes | {"salt": salt, "names": dict(sorted(names.items()))}, "Genesis")
     verify_export(folder / "chain.flobc.zip", chain)
     model = verify_model(folder / "model", chain)
+
     bodies = {
         f"{name}/{path.stem}": check_shown(json.loads(path.read_text()), kind, keys[path.stem], federation)[1]
         for name, kind in (("reports", "Report"), ("statuses", "Status"))

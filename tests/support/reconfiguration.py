@@ -61,11 +61,11 @@ class ChangingChain(Chain):
         return Plan(state.chain, state.configured_at, configuration, list_keys(admitted), list_keys(removed), names)
 
     def approve(self, validator: int | Identity, plan: Plan | None) -> bytes:
-        who = self.validators[validator] if isinstance(validator, int) else validator
-        last = self.state.core.approvals.get(who.public_key, ApprovalEntry(0, None))
+        signer = self.validators[validator] if isinstance(validator, int) else validator
+        last = self.state.core.approvals.get(signer.public_key, ApprovalEntry(0, None))
         scheduled = self.state.core.scheduled
-        number = scheduled.position if scheduled and who.public_key in self.state.incoming else last.number + 1
-        return self.say(Approve(self.state.chain, who.public_key, number, plan), who)
+        number = scheduled.position if scheduled and signer.public_key in self.state.incoming else last.number + 1
+        return self.say(Approve(self.state.chain, signer.public_key, number, plan), signer)
 
     def schedule(self, plan: Plan) -> None:
         for validator in range(self.state.quorum):
@@ -107,8 +107,8 @@ class ChangingChain(Chain):
         assert closed is not None
         assert closed.locked is not None
         header = compute_header_digest(closed.locked.header)
-        for who in [self.validators[index] for index in validators or range(self.state.quorum)]:
-            self.say(Seal(self.state.chain, who.public_key, closed.height, header), who)
+        for signer in [self.validators[index] for index in validators or range(self.state.quorum)]:
+            self.say(Seal(self.state.chain, signer.public_key, closed.height, header), signer)
         return self.state.head
 
     def lose_log(self) -> None:
@@ -123,7 +123,5 @@ class ChangingChain(Chain):
 def list_recovery_records(sender: Identity, locked: LockedRound) -> list[bytes]:
     """Return what a validator writes to a log that has lost its round."""
     pieces = split_round(locked.header.chain, sender.public_key, locked)
-    return [
-        *(encode_record(sign(piece, sender)) for piece in pieces),
-        *map(encode_record, (*locked.readys, *locked.certificate)),
-    ]
+    signed_pieces = [sign(piece, sender) for piece in pieces]
+    return [encode_record(record) for record in (*signed_pieces, *locked.readys, *locked.certificate)]

@@ -27,14 +27,15 @@ class SecretiveChain(Chain):
     def due(self, validator: int, newest: bytes) -> int | None:
         return find_due_number(self.state, self.validators[validator].public_key, newest)
 
-    def forget(self, who: int, before: int, *, role: str = "trainer") -> bytes:
-        member = (self.trainers if role == "trainer" else self.validators)[who]
+    def forget(self, index: int, before: int, *, role: str = "trainer") -> bytes:
+        member = self.trainers[index] if role == "trainer" else self.validators[index]
         return self.say(Forget(self.state.chain, member.public_key, before), member)
 
     def grant(self, validator: int, number: int, first: int = 1, last: int = 1, *, to: str = "auditor") -> bytes:
-        who, auditor = self.validators[validator], identity(to).public_key
-        return self.say(Grant(self.state.chain, who.public_key, number, auditor, first, last), who)
+        signer = self.validators[validator]
+        auditor = identity(to).public_key
+        return self.say(Grant(self.state.chain, signer.public_key, number, auditor, first, last), signer)
 
     def confirm(self, validator: int, number: int) -> bytes:
-        who = self.validators[validator]
-        return self.say(Forgotten(self.state.chain, who.public_key, number), who)
+        signer = self.validators[validator]
+        return self.say(Forgotten(self.state.chain, signer.public_key, number), signer)

@@ -46,17 +46,19 @@ class SteppedChain:
     def grow(self, *, is_empty: bool = False) -> Header:
         parent = self.headers[-1]
         header = replace(parent, height=parent.height + 1, parent=compute_header_digest(parent), model_step=None)
+
         if not is_empty:
             old = self.vectors[parent.model]
             step, residual = self.coding.encode(old + self._rng.standard_normal(len(old), dtype=np.float32), old, None)
             self.steps[compute_step_digest(step)] = step
-            state = OptimizerState(residual=None if residual is None else self._keep(residual))
-            model = self._keep(self.coding.apply(old, step))
+            state = OptimizerState(residual=None if residual is None else self._store(residual))
+            model = self._store(self.coding.apply(old, step))
             header = replace(header, model=model, model_step=compute_step_digest(step), optimizer=state)
+
         self.headers.append(header)
         return header
 
-    def _keep(self, vector: Vector) -> bytes:
+    def _store(self, vector: Vector) -> bytes:
         digest = compute_model_digest(vector, SIZE)
         self.vectors[digest] = vector
         return digest

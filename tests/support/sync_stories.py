@@ -33,7 +33,7 @@ class Timer(NamedTuple):
 
 
 class Open(NamedTuple):
-    """The round goes on, with this timer."""
+    """The round stays open, with this timer."""
 
     timer: Timer | None
 
@@ -46,7 +46,8 @@ class Close(NamedTuple):
 
 def decide(params: SyncParams, view: RoundView) -> Open | Close:
     """What becomes of the round at this record."""
-    reason, duration_ms = sync_schemes.decide(params, view), sync_schemes.get_timer_ms(params, view)
+    reason = sync_schemes.decide(params, view)
+    duration_ms = sync_schemes.get_timer_ms(params, view)
     if reason is not None:
         return Close(reason)
     return Open(None if duration_ms is None else Timer(view.step, duration_ms))
@@ -64,15 +65,16 @@ def play(params: SyncParams, events: list[str]) -> list[str]:
     """What the scheme says after each event; blank once closed, or where no timer runs that could expire."""
     view = RoundView(active=TRAINERS)
     decision: Open | Close = Open(None)
-    said = []
+
+    cells = []
     for event in events:
         if isinstance(decision, Close) or (event == "expire" and decision.timer is None):
-            said.append("")
+            cells.append("")
             continue
         view = after(view, event)
         decision = decide(params, view)
-        said.append(describe(decision))
-    return said
+        cells.append(describe(decision))
+    return cells
 
 
 def describe(decision: Open | Close) -> str:

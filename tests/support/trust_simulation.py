@@ -59,23 +59,24 @@ def play_round(state: TrustState, height: int, rng: random.Random) -> list[Updat
     for kind in KINDS:
         if key_of(kind) not in state.entries or height >= kind.leaves_at or height % kind.every:
             continue
+
         base_height = max(height - kind.every + 1, 0)
         luck = kind.spread * (rng.randrange(2001) + rng.randrange(2001) - 2000) // 2000
         fault = kind.fault_at == height
         score = -1_000_000 if fault else max(-1_000_000, gain_at(base_height) + kind.offset + luck)
         accepted = score >= -ACCEPT_TOLERANCE
         staleness = height - base_height
-        results.append(
-            Update(
-                key_of(kind),
-                base_height,
-                score,
-                65536 // (1 + staleness),
-                fault,
-                accepted,
-                accepted,
-            )
+
+        update = Update(
+            trainer=key_of(kind),
+            base_height=base_height,
+            score_ppm=score,
+            discount=65536 // (1 + staleness),
+            fault=fault,
+            accepted=accepted,
+            used=accepted,
         )
+        results.append(update)
     return results
 
 

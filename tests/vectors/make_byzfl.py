@@ -13,6 +13,7 @@ def main() -> None:
     updates[7:] *= -4
     honest = updates[:7]
     median_norm = float(np.sort(np.linalg.norm(updates, axis=1))[4])
+
     values = {
         "updates": updates,
         "weighted_mean": byzfl.Average()(updates),
@@ -28,6 +29,7 @@ def main() -> None:
         # It attacks gradients, and divides the variance by h - 1.
         "alie:z=1.5": -byzfl.ALittleIsEnough(1.5 * (6 / 7) ** 0.5)(-honest),
     }
+
     lines = [f'"{name}": {json.dumps(value.round(7).tolist())}' for name, value in values.items()]
     text = ",\n  ".join([f'"version": "{version("byzfl")}"', *lines])
     Path(__file__).with_name("byzfl.json").write_text(f"{{\n  {text}\n}}\n")

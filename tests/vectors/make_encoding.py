@@ -106,6 +106,7 @@ def build_values() -> dict[str, Any]:
     batch = dataclasses.replace(batch, report=BaseReport(0, 2_302_585, 101_000))
     faulty = dataclasses.replace(chain.build_vote(1, update, fault=Fault.NON_FINITE), headers=())
     invitation = chain.invite(SECRET, max_joins=2, expires_height=10)
+
     values: dict[str, Any] = {
         "genesis": chain.genesis,
         "genesis header": chain.state.head.header,
@@ -117,6 +118,7 @@ def build_values() -> dict[str, Any]:
         "invitation": invitation,
         "evidence": chain.evidence(chain.update(1, norm=1), chain.update(1, norm=2**64 - 1)),
     }
+
     reading_key = ReadingKey(chain.state.chain, chain.validators[0].public_key, 1, identity("reading key").public_key)
     values["reading key"] = sign(reading_key, chain.validators[0])
     values["forget"] = sign(Forget(chain.state.chain, chain.trainers[1].public_key, 7), chain.trainers[1])
@@ -125,16 +127,20 @@ def build_values() -> dict[str, Any]:
     values["grant"] = sign(grant, chain.validators[1])
     leave = Presence(chain.state.chain, chain.trainers[1].public_key, 7, 2, Status.STOPPED)
     values["presence"] = sign(leave, chain.trainers[1])
+
+    # These records are applied, and make block 1.
     values["join"] = chain.join(NEWCOMER, invitation, SECRET)
     values["timeout"] = chain.timeout(0, step=0)
     chain.send(values["vote batch with a score, a header and a report"])
     chain.send(values["vote batch with a fault"])
     chain.votes(chain.update(1), 1_000_000, 0)
+
     model = digest("model", 1)
     values["ready"] = chain.ready(0, model)
     chain.ready(1, model)
     values["seal"] = chain.seal(0, model)
     chain.seal(1, model)
+
     values["header"] = chain.state.head.header
     values["decision"] = chain.state.head.body.decisions[0]
     values["counted votes"] = chain.state.head.body.votes[0]
@@ -147,7 +153,9 @@ def build_values() -> dict[str, Any]:
 
 def build_masking(chain: Chain) -> dict[str, Any]:
     """Give the records of secure aggregation. The stored chain ``masked`` has real ones."""
-    name, trainer, validator = chain.state.chain, chain.trainers[0], chain.validators[0]
+    name = chain.state.chain
+    trainer = chain.trainers[0]
+    validator = chain.validators[0]
     items = ((digest("share"), digest("leaf")), ())
     return {
         "masked update header": chain.update(0, norm=0, masking=MaskedFields((digest("shares"),), (7, 2**64 - 1))),
@@ -180,11 +188,14 @@ def build_reconfiguration() -> dict[str, Any]:
         sizes=sizes,
         known_to_differ=(added.public_key,),
     )
+
     values: dict[str, Any] = {"plan": plan, "approval": chain.approve(0, plan)}
     chain.approve(1, plan)
     values["state with a scheduled plan"] = chain.state.core
+
     chain.close_round()
-    values["locked round"] = locked = chain.lock()
+    locked = chain.lock()
+    values["locked round"] = locked
     sender = chain.validators[0]
     values["recovery piece"] = sign(split_round(chain.state.chain, sender.public_key, locked)[0], sender)
     return values | {"block that reconfigures": chain.seal_locked()}
@@ -224,17 +235,22 @@ def build_valid() -> list[dict[str, Any]]:
 def build_invalid() -> list[dict[str, str]]:
     """Give bytes that no decoder may accept, with the rule that they break."""
     values = build_values()
-    update, core = encode(values["update header"]), values["state"]
+    update = encode(values["update header"])
     timeout = values["timeout"]
     batch = encode_record(values["vote batch with a fault"])
     no_report = batch.index(b"\x00", 65)
-    trust = encode(TrustState(dict(sorted(core.trust.entries.items())[:2])))
-    pairs = (len(trust) - 12) // 2
-    first, second, end = trust[4 : 4 + pairs], trust[4 + pairs : -8], trust[-8:]
+
+    trust = encode(TrustState(dict(sorted(values["state"].trust.entries.items())[:2])))
+    pair_bytes = (len(trust) - 12) // 2
+    first = trust[4 : 4 + pair_bytes]
+    second = trust[4 + pair_bytes : -8]
+    end = trust[-8:]
+
     decision = encode(values["decision"])
     reason = 32 + 32 + 8 + 2
     genesis = encode(values["genesis"])
     word = b"\x00\x00\x00\x05int16"
+
     cases = [
         ("invalid_empty", "record", b"", "WIRE-10"),
         ("invalid_unknown_type", "record", b"\x0f" + timeout[1:], "WIRE-10"),

@@ -66,7 +66,8 @@ INVALID_CHUNKS = [
     ("float32", 1, "ffff7f00", "a subnormal number"),
 ]
 MODEL = [0.0, 1.0, -70000.0, 0.015625, 4000.0, 0.5]
-TRAINED, SIGNED = 3, 5
+TRAINED = 3
+SIGNED = 5
 UPDATES = [
     [0.001, 50.0, -0.5, 2.0**-20, 7000.0, -0.125],
     [0.00101, 60.0, -0.6, -(2.0**-20), -7.0, -0.75],
@@ -97,7 +98,8 @@ def build_codecs() -> dict[str, object]:
     """One chunk per input and codec; and chunks that must be refused."""
     valid = []
     for label, (values, trained) in CODEC_INPUTS.items():
-        delta, layout = np.array(values, np.float32), Layout(trained, len(values), len(values))
+        delta = np.array(values, np.float32)
+        layout = Layout(trained, len(values), len(values))
         for codec in CODEC_NAMES:
             zero = np.zeros(len(delta), np.float32)
             encoded = encode_update(delta, layout, get_codec(codec), len(delta), residual=zero)
@@ -114,6 +116,7 @@ def build_codecs() -> dict[str, object]:
                     "residual": encode_floats(encoded.residual),
                 }
             )
+
     invalid = []
     for codec, count, data, why in INVALID_CHUNKS:
         try:
@@ -131,9 +134,11 @@ def encode_floats(values: np.ndarray) -> str:
 
 def build_aggregation() -> dict[str, object]:
     """Every rule on the same updates under three sets of weights and discounts."""
-    updates, layout = np.array(UPDATES, np.float32), Layout(TRAINED, SIGNED, len(MODEL))
+    updates = np.array(UPDATES, np.float32)
+    layout = Layout(TRAINED, SIGNED, len(MODEL))
     norms = [encode_update(update, layout, get_codec("float32"), layout.size).norm for update in updates]
     keys = [bytes([9 - i]) * 32 for i in range(len(UPDATES))]
+
     cases = []
     for label, (weights, discounts) in SETTINGS.items():
         for parameters in RULES:
@@ -159,6 +164,7 @@ def build_aggregation() -> dict[str, object]:
                     "model": encode_floats(result.model),
                 }
             )
+
     return {
         "spec": "AGG-5 to AGG-32",
         "layout": {"trained": TRAINED, "signed": SIGNED, "size": len(MODEL)},
@@ -172,11 +178,14 @@ def build_aggregation() -> dict[str, object]:
 
 def build_optimizers() -> dict[str, object]:
     """Every server optimiser for as many steps as there are updates. ``plain`` is the model that a rule has given."""
-    layout, cases = Layout(TRAINED, SIGNED, len(MODEL)), []
+    layout = Layout(TRAINED, SIGNED, len(MODEL))
+    cases = []
     variants = [(name, formula) for name in ("adam", "yogi") for formula in ("reddi", "flower", "kingma")]
     for name, formula in [("momentum", "reddi"), ("nesterov", "reddi"), *variants]:
         optimizer = OptimizerSpec(name, 0.7, 0.9, 0.99, 0.001, formula)
-        parent, moments, steps = np.array(MODEL, np.float32), Moments(), []
+        parent = np.array(MODEL, np.float32)
+        moments = Moments()
+        steps = []
         for update in UPDATES:
             plain = build_candidate(parent, np.array(update, np.float32), layout)
             model = plain.copy()
@@ -191,10 +200,15 @@ def build_optimizers() -> dict[str, object]:
 
 def build_steps() -> dict[str, object]:
     """Each codec for as many steps as there are updates. The target is the model plus the update."""
-    layout, cases = Layout(TRAINED, SIGNED, len(MODEL)), []
-    for name, head in (*((name, 0) for name in CODEC_NAMES), ("sign", 2)):
+    layout = Layout(TRAINED, SIGNED, len(MODEL))
+    without_head = [(name, 0) for name in CODEC_NAMES]
+
+    cases = []
+    for name, head in [*without_head, ("sign", 2)]:
         coding = StepCoding(replace(layout, head=head), get_codec(name, 1), layout.size)
-        model, residual, steps = np.array(MODEL, np.float32), None, []
+        model = np.array(MODEL, np.float32)
+        residual = None
+        steps = []
         for update in UPDATES:
             target = build_candidate(model, np.array(update, np.float32), layout)
             step, residual = coding.encode(target.copy(), model, residual)
@@ -209,6 +223,7 @@ def build_steps() -> dict[str, object]:
                 }
             )
         cases.append({"codec": name, "density_shift": 1, "head": head, "steps": steps})
+
     first = encode_floats(np.array(MODEL, np.float32))
     return {"spec": "AGG-35 and AGG-50 to AGG-52", "layout": asdict(layout), "model": first, "cases": cases}
 
@@ -237,7 +252,8 @@ def main() -> int:
         "steps.json": build_steps(),
     }
     for name, document in documents.items():
-        path, text = HERE / name, render(document)
+        path = HERE / name
+        text = render(document)
         if not options.check:
             path.write_text(text, encoding="utf-8")
         elif not path.exists() or path.read_text(encoding="utf-8") != text:

@@ -69,13 +69,25 @@ def build_studies():
     approvals = tuple(approve_version(KEYS[name], version).approvals[0] for name in NAMES[:3])
     flow = {"patients": 120, "train": None, "validation": None, "test": None}
     figures = format_figures({"rows": "all", "min_patients": 5, "flow": flow})
-    report = Report(derive("study"), derive("model"), "1.1.0+page.2", True, False, False, 0, "", figures)
+
+    report = Report(
+        study=derive("study"),
+        model=derive("model"),
+        software="1.1.0+page.2",
+        is_external=True,
+        may_have_trained=False,
+        has_changed_data=False,
+        recomputed=0,
+        gap="",
+        figures=figures,
+    )
     bodies = (
         report,
         replace(report, model=None, gap="privacy", figures=""),
         Status(report.study, "withdrawn", "Zürich objects"),
         Stop(report.study, "Wrong outcome"),
     )
+
     return {
         "cards": [{"secret": derive(name), "bytes": encode(CARDS[name])} for name in NAMES],
         "federation_id": FEDERATION.id,

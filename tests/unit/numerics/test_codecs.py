@@ -51,7 +51,8 @@ def test_invalid_blocks(codec, payload):
 @pytest.mark.parametrize("codec", ["float32", "int16"])
 def test_updates_of_any_size_travel(codec, value):
     """AGG-2, AGG-12: no range to be guessed before training."""
-    delta, layout = np.array([value, -value, value / 2], np.float32), Layout(1, 2, 3)
+    delta = np.array([value, -value, value / 2], np.float32)
+    layout = Layout(1, 2, 3)
     decoded = decode_update(
         encode_update(delta, layout, get_codec(codec), 3).chunks, layout, get_codec(codec), 3
     ).update
@@ -136,14 +137,16 @@ def test_digests_belong_to_their_chunks():
 
 def test_residual_by_default_only_with_error_feedback():
     """AGG-15."""
-    delta, layout = np.ones(4, np.float32), Layout.uniform(4)
+    delta = np.ones(4, np.float32)
+    layout = Layout.uniform(4)
     assert encode_update(delta, layout, get_codec("int16"), 4).residual is None
     assert encode_update(delta, layout, get_codec("int16"), 4, residual=np.zeros(4, np.float32)).residual is not None
     assert encode_update(delta, layout, get_codec("sign"), 4).residual is not None
 
 
 def test_inputs_stay_as_they_are():
-    delta, residual = np.full(4, 0.3, np.float32), np.full(4, 0.1, np.float32)
+    delta = np.full(4, 0.3, np.float32)
+    residual = np.full(4, 0.1, np.float32)
     encode_update(delta, Layout.uniform(4), get_codec("sign"), 4, residual=residual)
     assert (delta == np.float32(0.3)).all()
     assert (residual == np.float32(0.1)).all()

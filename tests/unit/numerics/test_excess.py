@@ -23,7 +23,8 @@ def draw():
 
 def test_the_excess_is_exact_over_blocks_and_ignores_running_statistics():
     """AGG-37"""
-    updates, layout = draw(), Layout(2_100, 2_300, 2_500)
+    updates = draw()
+    layout = Layout(2_100, 2_300, 2_500)
     norms = measure_norms(updates, layout)
     rows = tabulate(updates, [1] * 7, [65536] * 7, layout)
     assert compute_excess(rows, norms, 2) == reference.excesses(updates[:, :2_100].tolist(), norms, 2)

@@ -61,7 +61,8 @@ def test_invalid_update_values(value, code):
 
 def test_candidates_add_a_part_and_keep_variances_from_falling_below_zero():
     """AGG-4: a part of the learnt parameters' update, and running statistics whole."""
-    model, update = np.array([1.0, 1.0, 1.0], np.float32), np.array([4.0, -8.0, -8.0], np.float32)
+    model = np.array([1.0, 1.0, 1.0], np.float32)
+    update = np.array([4.0, -8.0, -8.0], np.float32)
     out = np.empty(3, np.float32)
     assert build_candidate(model, update, Layout(1, 2, 3), 2, out) is out
     assert out.tolist() == [2.0, -7.0, 0.0]
@@ -85,7 +86,7 @@ def test_invalid_arrays(model):
 
 
 def test_a_models_digest_is_that_of_its_float32_bytes():
-    """AGG-3: which anybody can compute with a Merkle tree alone."""
+    """AGG-3: which a verifier can compute with a Merkle tree alone."""
     model = np.linspace(-1, 1, 10, dtype=np.float32)
     chunks = [model[start : start + 4].astype("<f4").tobytes() for start in (0, 4, 8)]
     assert compute_model_digest(model, 4) == merkle_root(chunks)

@@ -20,7 +20,8 @@ STATEFUL = OPTIMIZERS[1:]
 
 def play(optimizer, start, changes, layout=None):
     """Return the model and the moments after rounds whose aggregates are ``changes``."""
-    parent, moments = np.array(start, np.float32), Moments()
+    parent = np.array(start, np.float32)
+    moments = Moments()
     for change in changes:
         model = parent + np.array(change, np.float32)
         moments = apply_optimizer(optimizer, parent, model, moments, layout or Layout.uniform(len(parent)))
@@ -67,7 +68,10 @@ def store(value):
 
 
 def step_by_the_spec(optimizer, x, plain, m, v):
-    rate, beta1, beta2, d = optimizer.learning_rate, optimizer.momentum, optimizer.beta2, plain - x
+    rate = optimizer.learning_rate
+    beta1 = optimizer.momentum
+    beta2 = optimizer.beta2
+    d = plain - x
     if optimizer.name in ("momentum", "nesterov"):
         m = store(beta1 * m + d)
         return [store(x + rate * (m if optimizer.name == "momentum" else d + beta1 * m)), m]

@@ -41,7 +41,8 @@ def set_threads():
 def test_threads_change_no_bit(name, scale, equal, set_threads):
     """AGG-9, over several ranges, and where learnt parameters end inside them."""
     size = 150_001
-    updates, layout = draw(7, size, scale), Layout(70_001, 100_003, size)
+    updates = draw(7, size, scale)
+    layout = Layout(70_001, 100_003, size)
     weights = [149_796] * 7 if equal else [149_796 - 100 * i for i in range(7)]
     rule = RuleSpec(name, byzantine=2, selected=3)
     results = []
@@ -108,7 +109,9 @@ def test_krum_sees_through_tiny_updates():
     models drowns in rounding. The exact rule picks an honest update, the float32 one an attacker.
     """
     generator = np.random.default_rng(7)
-    size, honest, liars = 20_000, 7, 3
+    size = 20_000
+    honest = 7
+    liars = 3
     spread = [3e-6] * honest + [6e-6] * liars
     deltas = [generator.normal(0, s, size).astype(np.float32) for s in spread]
     result = apply(RuleSpec("multi_krum", byzantine=liars, selected=honest), deltas)
@@ -123,7 +126,7 @@ def test_krum_sees_through_tiny_updates():
     assert sorted(np.argsort(scores, kind="stable")[:honest].tolist()) != list(range(honest))
 
 
-def test_median_bears_attackers():
+def test_median_tolerates_attackers():
     honest = vectors(*[100 + i for i in range(5)])
     liars = vectors(1e9, 1e9, -1e9, 1e9)
     assert 95 <= apply(RuleSpec("median"), honest + liars).model[0] <= 105
@@ -228,7 +231,8 @@ def test_one_enormous_variance_does_not_silence_a_neuron():
 def test_one_enormous_number_does_not_make_all_others_alike(name):
     """AGG-31: an accomplice beside it would win by its key."""
     honest = draw(6, 500)
-    attacker, giant = honest[0] + np.float32(1), np.zeros(500, np.float32)
+    attacker = honest[0] + np.float32(1)
+    giant = np.zeros(500, np.float32)
     giant[7] = 2.0**38
     model = apply(
         RuleSpec(name, byzantine=2), [*honest, attacker, giant], keys=[bytes([9 - i]) for i in range(8)]
@@ -241,7 +245,8 @@ def test_one_enormous_number_does_not_make_all_others_alike(name):
 @pytest.mark.parametrize("name", RULE_NAMES)
 def test_encoded_updates_are_aggregated_like_arrays(name, count):
     """AGG-10: rules read an encoded update chunk by chunk."""
-    layout, model = Layout(450, 480, 500), np.linspace(0, 1, 500, dtype=np.float32)
+    layout = Layout(450, 480, 500)
+    model = np.linspace(0, 1, 500, dtype=np.float32)
     encoded = [encode_update(update, layout, get_codec("int16"), 64) for update in draw(count, 500)]
     options = {"weights": [2**20 // count] * count, "discounts": [FULL] * (count - 1) + [FULL // 2], "layout": layout}
     options |= {"norms": [each.norm for each in encoded]}

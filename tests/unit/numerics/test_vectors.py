@@ -1,4 +1,4 @@
-"""The published vectors, read as somebody else's implementation would read them."""
+"""The published vectors, read as another implementation would read them."""
 
 import json
 import subprocess
@@ -72,7 +72,8 @@ def test_steps(case):
     """AGG-35, AGG-50, AGG-51, AGG-52."""
     layout = Layout(**STEPS["layout"] | {"head": case["head"]})
     coding = StepCoding(layout, get_codec(case["codec"], case["density_shift"]), layout.size)
-    model, residual = read_floats(STEPS["model"]), None
+    model = read_floats(STEPS["model"])
+    residual = None
     for expected in case["steps"]:
         step, residual = coding.encode(read_floats(expected["target"]).copy(), model, residual)
         assert (step.hex(), blake3(step).hexdigest()) == (expected["step"], expected["digest"])

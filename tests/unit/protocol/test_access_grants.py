@@ -25,7 +25,7 @@ def test_only_equal_approvals_count_together():
 
 
 def test_invalid_approvals():
-    """PRIV-11: old ones again, blocks that do not exist, a key that nobody has, and updates that anybody can read."""
+    """PRIV-11: old ones again, blocks that do not exist, an invalid key, and updates that are not encrypted."""
     chain = SecretiveChain()
     with chain.refuses("PRIV-11"):
         chain.grant(0, 1)

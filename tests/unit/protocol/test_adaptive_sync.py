@@ -74,7 +74,7 @@ def test_a_round_closes_at_its_target():
     assert decide(ADAPTIVE, view(5, half_slow)) == Close("majority")
 
 
-def test_whoever_answers_at_once_closes_no_round():
+def test_trainers_that_answer_at_once_close_no_round_alone():
     """SYNC-16: three of ten send empty updates in a millisecond; the others are waited for all the same."""
     rushed = arrive(1, 1, 1, *[1000] * 7)
     assert decide(ADAPTIVE, view(3, rushed)) == Open(Timer(0, 60_000))
@@ -85,12 +85,12 @@ def test_a_smaller_federation_is_waited_for_only_as_far_as_it_goes():
     assert decide(ADAPTIVE, view(3, active=TRAINERS[:3])) == Close("majority")
 
 
-def test_those_who_never_come_are_given_up_at_the_deadline():
+def test_the_deadline_ends_the_wait_for_missing_trainers():
     """SYNC-6."""
     assert decide(ADAPTIVE, advance_step(view(2))) == Close("deadline")
 
 
-def test_an_unknown_past_never_waits_for_nobody():
+def test_without_arrival_times_the_target_is_never_zero():
     assert decide(ADAPTIVE, view(1, (), active=())) == Open(Timer(0, 60_000))
 
 

@@ -22,7 +22,7 @@ def by_invitation(**changes) -> Chain:
 
 
 def test_an_invited_trainer_joins_and_counts_as_active():
-    """CHAIN-9: rounds wait for it as for a genesis member once a block has told it that it is in."""
+    """CHAIN-9: rounds wait for it as for a genesis member once a block shows its admission."""
     chain = by_invitation()
     chain.join(NEWCOMER, chain.invite(SECRET), SECRET)
     assert NEWCOMER.public_key not in get_active_trainers(chain.state)
@@ -33,7 +33,7 @@ def test_an_invited_trainer_joins_and_counts_as_active():
 
 
 def test_a_newcomer_to_an_open_chain_is_active_once_accepted():
-    """CHAIN-9: otherwise anybody could make every round wait."""
+    """CHAIN-9: otherwise any new key could make every round wait."""
     chain = Chain(params=build_params(mode="open", majority_ratio_ppm=1_000_000))
     chain.join(NEWCOMER)
     assert NEWCOMER.public_key not in get_active_trainers(chain.state)
@@ -42,7 +42,7 @@ def test_a_newcomer_to_an_open_chain_is_active_once_accepted():
     assert NEWCOMER.public_key in get_active_trainers(chain.state)
 
 
-def test_an_allowlist_lets_nobody_in():
+def test_an_allowlist_refuses_all_joins():
     """CHAIN-9."""
     chain = Chain()
     with chain.refuses("CHAIN-9"):
@@ -55,20 +55,20 @@ def test_invalid_joins_of_members(mode):
     chain = Chain(params=build_params(mode=mode))
     invitation = chain.invite(SECRET, max_joins=9)
     chain.join(NEWCOMER, invitation, SECRET)
-    for who in (NEWCOMER, chain.trainers[0], chain.validators[0]):
+    for signer in (NEWCOMER, chain.trainers[0], chain.validators[0]):
         with chain.refuses("CHAIN-9"):
-            chain.join(who, invitation, SECRET)
+            chain.join(signer, invitation, SECRET)
 
 
 def test_invalid_join_that_its_trainer_did_not_sign():
-    """WIRE-9: nobody is entered by somebody else."""
+    """WIRE-9: no other key can make a trainer join."""
     chain = Chain(params=build_params(mode="open"))
     with chain.refuses("WIRE-9"):
         chain.send(sign(replace(build_join(chain), signature=NO_SIGNATURE), identity("somebody else")))
 
 
 def test_invalid_key_of_a_newcomer():
-    """CHAIN-9, WIRE-13: a key for which anybody can sign."""
+    """CHAIN-9, WIRE-13: a key whose signatures can be forged."""
     chain = Chain(params=build_params(mode="open"))
     with chain.refuses("WIRE-9"):
         chain.send(replace(build_join(chain), trainer=bytes(32)))
@@ -76,7 +76,8 @@ def test_invalid_key_of_a_newcomer():
 
 def test_invalid_invitations():
     """CHAIN-9: none, another operator's, another chain's, changed after signing, used up, expired."""
-    chain, other = by_invitation(), Chain(params=build_params(mode="invite"), salt="b")
+    chain = by_invitation()
+    other = Chain(params=build_params(mode="invite"), salt="b")
     good = chain.invite(SECRET, max_joins=1, expires_height=1)
     wrong = [
         None,
@@ -118,7 +119,7 @@ def test_an_invitation_counts_its_joins_across_blocks_and_renewals():
 
 
 def test_invalid_countersignatures():
-    """CHAIN-9: by the wrong key, missing, or taken from somebody else's join."""
+    """CHAIN-9: by the wrong key, missing, or taken from another trainer's join."""
     chain = by_invitation()
     invitation = chain.invite(SECRET, max_joins=5)
     for secret in (identity("wrong"), OPERATOR, None):
@@ -151,7 +152,8 @@ def test_caps_on_joins():
 def test_an_equivocating_trainer_is_penalised_and_its_update_dropped():
     """CHAIN-12, TRUST-17: before or after the log knew the update; the evidence stands in the block."""
     chain = Chain(params=build_params(majority_ratio_ppm=1_000_000))
-    first, second = chain.update(0, norm=1), chain.update(0, norm=2)
+    first = chain.update(0, norm=1)
+    second = chain.update(0, norm=2)
     chain.votes(first, GOOD, GOOD, GOOD)
     record = chain.send(chain.evidence(first, second))
     assert not chain.state.core.pending
@@ -166,7 +168,8 @@ def test_an_equivocating_trainer_is_penalised_and_its_update_dropped():
 def test_equivocation_over_an_update_already_used_is_still_penalised():
     """CHAIN-12: as long as its base is within the staleness window."""
     chain = Chain(params=build_params(max_staleness=2))
-    first, second = chain.update(0, norm=1), chain.update(0, norm=2)
+    first = chain.update(0, norm=1)
+    second = chain.update(0, norm=2)
     chain.play_round(0, 1, 2)
     chain.play_round(1, 2)
     chain.send(chain.evidence(first, second))
@@ -194,10 +197,11 @@ def test_one_conflict_is_punished_once_and_one_key_once_a_round():
 
 
 def test_a_double_seal_costs_a_validator_its_votes():
-    """CHAIN-12: votes, reports and timeouts; readys and seals still count, and the chain goes on."""
+    """CHAIN-12: votes, reports and timeouts; readys and seals still count, and the chain continues."""
     chain = Chain()
     chain.close_round()
-    one, two = chain.build_seal(0, b"m" * 32), chain.build_seal(0, b"n" * 32)
+    one = chain.build_seal(0, b"m" * 32)
+    two = chain.build_seal(0, b"n" * 32)
     chain.send(chain.evidence(one, two))
     chain.commit()
     with chain.refuses("CHAIN-12"):
@@ -217,11 +221,14 @@ def test_a_double_seal_costs_a_validator_its_votes():
 
 def test_invalid_evidence():
     """CHAIN-12: nothing an honest key ever signs convicts it."""
-    chain, other = Chain(), Chain(salt="b")
+    chain = Chain()
+    other = Chain(salt="b")
     chain.close_round()
-    first, second = chain.update(0, norm=1), chain.update(0, norm=2)
+    first = chain.update(0, norm=1)
+    second = chain.update(0, norm=2)
     seal = chain.build_seal(0, b"m" * 32)
     stranger = identity("stranger")
+
     invalid = [
         (first, first),
         (first, chain.update(0, k=1)),
@@ -240,6 +247,7 @@ def test_invalid_evidence():
     for pair in invalid:
         with chain.refuses("CHAIN-12"):
             chain.send(chain.evidence(*pair))
+
     good = chain.evidence(first, second)
     with chain.refuses("CHAIN-12"):
         chain.send(Evidence(good.second, good.first))

@@ -41,7 +41,8 @@ def test_a_vote_on_a_listed_update_takes_one_byte():
 
 def test_a_ballot_counts_for_no_other_update_in_a_split_log():
     """The first validator lists the updates in another order in each of two logs."""
-    ours, theirs = Chain(), Chain()
+    ours = Chain()
+    theirs = Chain()
     for chain, order in ((ours, (0, 1)), (theirs, (1, 0))):
         chain.say(cast(chain, 0, order, order), chain.validators[0])
     record = ours.say(cast(ours, 1, (), [0]), ours.validators[1])

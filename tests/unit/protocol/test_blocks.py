@@ -1,4 +1,4 @@
-"""What anybody can check about a block with the genesis keys alone."""
+"""What a verifier can check about a block with the genesis keys alone."""
 
 from dataclasses import replace
 
@@ -49,7 +49,8 @@ def test_invalid_block_of_another_chain(chain):
 
 def test_invalid_certificates(chain):
     """CHAIN-6: too few, one seal twice, a stranger's, another header's, another height's, unsigned, resigned."""
-    header, seals = chain.blocks[-1].header, chain.blocks[-1].certificate
+    header = chain.blocks[-1].header
+    seals = chain.blocks[-1].certificate
     one, two, three = seals
     stranger = identity("stranger")
     forged = [
@@ -84,7 +85,8 @@ def test_the_body_is_what_the_header_commits_to(chain):
 
 def test_invalid_bodies(chain):
     """CHAIN-7: every part of a body is bound to the header, the trainers' own headers included."""
-    header, body = chain.blocks[-1].header, chain.blocks[-1].body
+    header = chain.blocks[-1].header
+    body = chain.blocks[-1].body
     first, second = body.decisions
     mine = body.headers[0]
     changed = [
@@ -101,6 +103,7 @@ def test_invalid_bodies(chain):
         replace(body, headers=(replace(mine, signature=NO_SIGNATURE), body.headers[1])),
         Body((), (), (), ()),
     ]
+
     for wrong in changed:
         assert wrong != body
         defect = find_body_defect(header, wrong)
@@ -110,7 +113,8 @@ def test_invalid_bodies(chain):
 
 def test_one_decision_can_be_proved_without_the_others(chain):
     """CHAIN-7, WIRE-14: header, certificate and a Merkle proof."""
-    header, body = chain.blocks[-1].header, chain.blocks[-1].body
+    header = chain.blocks[-1].header
+    body = chain.blocks[-1].body
     leaves = [encode(item) for item in body.decisions]
     proof = inclusion_proof(leaves, 1)
     assert verify_inclusion(leaves[1], 1, header.num_decisions, proof, header.decisions_root)

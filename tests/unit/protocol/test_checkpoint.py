@@ -28,7 +28,8 @@ def play(scheme: str) -> Chain:
 
 def read(chain: Chain, start: ChainState, records: list[bytes]) -> tuple[ChainState, list[Checkpoint]]:
     """The last state, and every checkpoint that was handed out, in order."""
-    keeper, actual = CheckpointKeeper(b"log"), []
+    keeper = CheckpointKeeper(b"log")
+    actual = []
     state = start
     for offset, step in enumerate(fold_log(start, records), 1):
         state = step.after
@@ -69,7 +70,8 @@ def test_invalid_checkpoints_prove_nothing() -> None:
     """CHAIN-20: everything but the offset is checked."""
     chain = play("bap")
     _, checkpoints = read(chain, build_initial_state(chain.genesis), chain.log)
-    good, other = checkpoints[2], checkpoints[1]
+    good = checkpoints[2]
+    other = checkpoints[1]
     stranger = play("bsp")
     _, strange = read(stranger, build_initial_state(stranger.genesis), stranger.log)
     for forged, why in (

@@ -1,4 +1,4 @@
-"""The published vectors, read as somebody else's implementation would read them."""
+"""The published vectors, read as another implementation would read them."""
 
 import json
 import subprocess

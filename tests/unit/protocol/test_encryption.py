@@ -62,18 +62,18 @@ def test_invalid_single_box() -> None:
 
 
 def test_invalid_keys_of_another_update() -> None:
-    """PRIV-2: whoever copies them cannot make a validator tell the secret as its own."""
+    """PRIV-2: a trainer that copies them cannot make a validator reveal the secret as that trainer's."""
     assert open_all(encode_keys(SECRET, b"another update", KEYS)) == [None] * 4
 
 
 @pytest.mark.parametrize("point", [bytes(32), b"\x01" + bytes(31)], ids=["zero", "one"])
 def test_invalid_points_of_small_order(point: bytes) -> None:
-    """PRIV-3: everybody would know the shared value."""
+    """PRIV-3: the shared value would be public."""
     boxes = decode(Boxes, encode_keys(SECRET, CONTEXT, KEYS)).boxes
     assert open_all(encode(Boxes(point, boxes))) == [None] * 4
 
 
-def test_whoever_is_told_the_secret_can_check_it() -> None:
+def test_an_auditor_can_check_a_revealed_secret() -> None:
     keys = encode_keys(SECRET, CONTEXT, KEYS)
     assert is_secret_of(keys, CONTEXT, KEYS, SECRET)
     assert not is_secret_of(keys, CONTEXT, KEYS, bytes(32))
@@ -87,7 +87,7 @@ def test_chunks_are_decrypted_by_encrypting_them_again(data: bytes, index: int) 
 
 
 def test_the_same_bytes_are_encrypted_differently_in_another_place() -> None:
-    """PRIV-4: neither equal chunks nor equal updates can be recognised, and nobody can reuse another one's update."""
+    """PRIV-4: neither equal chunks nor equal updates can be recognised, and no trainer can reuse another's update."""
     data = bytes(64)
     actual = {
         encrypt_chunk(secret, context, index, data)
@@ -108,7 +108,7 @@ def test_values_for_other_implementations() -> None:
     assert encrypt_chunk(bytes(range(32)), b"context", 3, b"FLoBC").hex() == "fb5833e0bd"
 
 
-def test_a_trainer_repeats_its_secret_and_nobody_else_can_derive_it() -> None:
+def test_a_trainer_repeats_its_secret_and_no_other_key_derives_it() -> None:
     """PRIV-5"""
     one, other = VALIDATORS[:2]
     assert one.derive_secret(b"update") == Identity.from_seed(b"\x01" * 32).derive_secret(b"update")

@@ -76,19 +76,22 @@ def test_a_validator_forgets_when_its_keys_are_gone(staleness: int):
     chain.forget(0, 3)
     play(chain, 12)
     assert find_due_request(chain.state, validator) == 0, "it still has the key for updates from block 1 on"
+
     chain.announce(0, 2)
     waited = 0
     while not find_due_request(chain.state, validator):
         chain.play_round()
         waited += 1
     assert waited == staleness + 2
-    assert get_reading_duties(chain.state, validator, identity("reading", 0, 2).public_key, 0) == [ForgetUpdates(1)]
+
+    newest = identity("reading", 0, 2).public_key
+    assert get_reading_duties(chain.state, validator, newest, forgotten=0) == [ForgetUpdates(1)]
     confirmation = Forgotten(chain.state.chain, validator, 1)
-    duties = get_reading_duties(chain.state, validator, identity("reading", 0, 2).public_key, 1)
-    assert duties == [Publish(confirmation)]
+    assert get_reading_duties(chain.state, validator, newest, forgotten=1) == [Publish(confirmation)]
+
     chain.confirm(0, 1)
-    assert get_reading_duties(chain.state, validator, identity("reading", 0, 2).public_key, 1) == []
-    duties = get_reading_duties(chain.state, validator, identity("reading", 0, 2).public_key, 0)
+    assert get_reading_duties(chain.state, validator, newest, forgotten=1) == []
+    duties = get_reading_duties(chain.state, validator, newest, forgotten=0)
     assert duties == [ForgetUpdates(1)], "after a restart, because its directory may come from a backup"
 
 
@@ -106,7 +109,7 @@ def test_a_later_request_does_not_delay_earlier_ones():
 
 
 def test_invalid_confirmations():
-    """PRIV-10: of a request that nobody made, and the same one again."""
+    """PRIV-10: of a request that does not exist, and the same one again."""
     chain = SecretiveChain()
     with chain.refuses("PRIV-10"):
         chain.confirm(0, 1)

@@ -147,7 +147,8 @@ def test_invalid_version_and_model():
 )
 def test_invalid_model_spec(changes, sentence):
     """CHAIN-4, AGG-1: such a model could be neither computed nor sent."""
-    (tensor,), model = GENESIS.model.tensors, GENESIS.model
+    (tensor,) = GENESIS.model.tensors
+    model = GENESIS.model
     own = {name: value for name, value in changes.items() if hasattr(tensor, name)}
     rest = {name: value for name, value in changes.items() if name not in own}
     with pytest.raises(UsageError, match=sentence):
@@ -180,7 +181,8 @@ def test_the_largest_batch_fits_a_record():
 @given(st.integers(1, 10_000))
 def test_two_quorums_share_an_honest_validator(validators):
     """CHAIN-5: with fewer than a third of liars, even if all other validators are in both quorums."""
-    quorum, liars = get_quorum(validators), (validators - 1) // 3
+    quorum = get_quorum(validators)
+    liars = (validators - 1) // 3
     assert 2 * quorum - validators > liars
     assert validators - liars >= quorum
     assert get_fault_tolerance(validators) == liars

@@ -91,9 +91,10 @@ def test_rounds_close_as_if_no_vote_had_waited(
     """With a validator or a trainer that never speaks, too. There are fewer records, and as many decisions."""
 
     def play() -> tuple[Closing, int, int, int]:
-        chain, log = Chain(trainers=5, params=build_params(scheme)), []
+        chain = Chain(trainers=5, params=build_params(scheme))
+        log = []
         members = list(enumerate(chain.validators))[silent:]
-        replicas = [Replica(index, who, chain.genesis, log, lambda *_: 100_000) for index, who in members]
+        replicas = [Replica(index, signer, chain.genesis, log, lambda *_: 100_000) for index, signer in members]
         for trainer in range(5 - absent):
             for replica in replicas:
                 replica.deliver(chain.update(trainer))

@@ -14,7 +14,8 @@ BOB = Identity.from_seed(b"\x02" * 32)
 
 
 def add(a, b):
-    (x1, y1), (x2, y2) = a, b
+    (x1, y1) = a
+    (x2, y2) = b
     k = D * x1 * x2 * y1 * y2 % P
     x = (x1 * y2 + x2 * y1) * pow(1 + k, P - 2, P) % P
     return x, (y1 * y2 + x1 * x2) * pow(1 - k, P - 2, P) % P

@@ -59,8 +59,8 @@ def get_decision(chain: Chain, trainer: int) -> Decision:
 
 
 def mute(chain: Chain, validator: int) -> None:
-    who = chain.validators[validator]
-    chain.send(chain.evidence(*(sign(Seal(chain.state.chain, who.public_key, 1, digest(n)), who) for n in "ab")))
+    signer = chain.validators[validator]
+    chain.send(chain.evidence(*(sign(Seal(chain.state.chain, signer.public_key, 1, digest(n)), signer) for n in "ab")))
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap", "adaptive"])
@@ -135,7 +135,8 @@ def test_a_long_update_is_shortened_to_a_multiple_of_the_median(scoring):
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 3 + [FACTOR_ONE // 4]
 
 
-INFINITE, NOT_A_NUMBER = 0x7F800000, 0xFFC00000
+INFINITE = 0x7F800000
+NOT_A_NUMBER = 0xFFC00000
 
 
 @pytest.mark.parametrize(
@@ -170,7 +171,8 @@ def test_invalid_sender_or_moment_of_an_assessment():
     """JOINT-4, JOINT-5, ROUND-1."""
     chain = start()
     chain.assess(by=[0])
-    late, stranger = chain.build_assessment(3), identity("stranger")
+    late = chain.build_assessment(3)
+    stranger = identity("stranger")
     with chain.refuses("JOINT-4"):
         chain.assess(by=[0], model=0.5)
     with chain.refuses("ROUND-1"):
@@ -237,7 +239,8 @@ def test_invalid_timeouts_of_a_pass():
 def test_a_validator_assesses_once_and_runs_its_timer_only_after_a_quorum():
     """JOINT-4, JOINT-5."""
     chain = start(round_timeout_ms=5_000)
-    own, key = chain.build_assessment(0), chain.validators[0].public_key
+    own = chain.build_assessment(0)
+    key = chain.validators[0].public_key
     role = rules.ValidatorRole(key)
     assert isinstance(rules.get_first_duties(role, chain.state)[0], Assess)
     role = rules.on_assessed(rules.on_assessed(role, 1, 0, own.measurement), 0, 4, Measurement(0, 0))
@@ -351,7 +354,7 @@ def test_a_third_of_the_trainers_do_not_excuse_each_other_in_a_small_round():
     assert [chain.trust(at) < INITIAL_TRUST for at in range(5)] == [True] * 3 + [False] * 2
 
 
-def test_a_high_floor_of_trust_leaves_nobody_out():
+def test_a_high_floor_of_trust_leaves_no_trainer_out():
     """TRUST-22."""
     chain = start(floor=INITIAL_TRUST, cap=INITIAL_TRUST)
     finish(chain, {0: HARMFUL})
@@ -496,7 +499,7 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
     assert len(play(chain).accepted) == 5
 
 
-def test_a_chain_whose_trainers_are_all_distrusted_goes_on():
+def test_a_chain_whose_trainers_are_all_distrusted_continues():
     """JOINT-2, TRUST-22."""
     chain = Chain(trainers=1, params=build_joint_params())
     chain.faults(chain.update(0), *[Fault.NON_FINITE] * 3)

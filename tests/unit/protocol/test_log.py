@@ -53,7 +53,7 @@ def test_position_and_digest_count_valid_records_only():
 
 
 def test_invalid_records_change_nothing():
-    """CHAIN-11: a record a second time, or one that nobody can read."""
+    """CHAIN-11: a record a second time, or one that cannot be decoded."""
     chain = play()
     for record in chain.log:
         before = chain.state

@@ -45,7 +45,7 @@ def test_the_chain_continues_with_the_same_block_and_the_same_state(blocks: int)
     assert [step.committed.height for step in steps if step.committed] == [blocks + 1, blocks + 2]
 
 
-def test_a_new_log_learns_who_has_joined() -> None:
+def test_a_new_log_learns_which_members_have_joined() -> None:
     """CHAIN-17, CHAIN-21: none of the validators is in the genesis."""
     chain = ChangingChain(params=build_params("bsp"))
     first = chain.validators[0]
@@ -146,7 +146,8 @@ def test_invalid_round_that_no_quorum_has_locked() -> None:
     chain = ChangingChain()
     chain.play_round()
     locked = lock_next(chain)
-    core, body = chain.state.core, chain.blocks[0].body
+    core = chain.state.core
+    body = chain.blocks[0].body
     chain.lose_log()
     for forged in (
         replace(locked, readys=locked.readys[:2]),

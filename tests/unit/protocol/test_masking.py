@@ -131,25 +131,27 @@ def test_invalid_plan_that_weakens_secure_aggregation(changes, problem):
 def test_invalid_masking_on_another_chain():
     """MASK-1."""
     chain = Chain(params=build_params())
-    who = chain.trainers[0]
+    signer = chain.trainers[0]
     with chain.refuses("MASK-2"):
-        chain.say(MaskingKey(chain.state.chain, who.public_key, 0, identity("key").public_key, 1), who)
+        chain.say(MaskingKey(chain.state.chain, signer.public_key, 0, identity("key").public_key, 1), signer)
     with chain.refuses("ROUND-5"):
         chain.vote(0, chain.update(0, masking=MaskedFields((), ())))
 
 
 @pytest.mark.parametrize(
-    ("payloads", "said"), [("open", "public"), ("encrypted", "encrypted; each validator could read each one")]
+    ("payloads", "statement"), [("open", "public"), ("encrypted", "encrypted; each validator could read each one")]
 )
-def test_the_statement_of_who_can_read_without_masks(payloads, said):
-    assert describe_readers(build_genesis(params=build_params(payloads=payloads))) == said
+def test_the_statement_of_readers_without_masks(payloads, statement):
+    assert describe_readers(build_genesis(params=build_params(payloads=payloads))) == statement
 
 
 @pytest.mark.parametrize(("mode", "creator"), [("allowlist", ""), ("invite", ", which the owner of the invitations")])
-def test_the_statement_of_who_can_read_names_each_way(mode, creator):
-    said = describe_readers(build_genesis(4, 4, build_masked_params(mode=mode)))
-    assert f"only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers{creator or ';'}" in said
-    assert said.endswith("sums with and without a trainer can reveal its update")
+def test_the_statement_of_readers_names_each_way(mode, creator):
+    statement = describe_readers(build_genesis(4, 4, build_masked_params(mode=mode)))
+    assert (
+        f"only sums of at least 3 are readable, unless 2 validators collude, or 2 trainers{creator or ';'}" in statement
+    )
+    assert statement.endswith("sums with and without a trainer can reveal its update")
 
 
 @pytest.mark.parametrize(
@@ -161,7 +163,7 @@ def test_the_statement_of_who_can_read_names_each_way(mode, creator):
         (3, {"min_updates": 4, "weight_by": "equal"}, "all trainers with fixed weights"),
     ],
 )
-def test_the_statement_of_who_can_read_says_who_can_change_a_sum(validators, changes, words):
+def test_the_statement_of_readers_names_the_parties_that_can_change_a_sum(validators, changes, words):
     assert words in describe_readers(build_genesis(validators, 4, build_masked_params(mode="allowlist", **changes)))
 
 
@@ -202,20 +204,20 @@ def test_the_first_round_needs_enough_keys_even_after_its_deadline():
 
 def test_invalid_masking_key_that_is_replayed_early_or_from_a_stranger(chain):
     """MASK-2."""
-    who = chain.trainers[0]
-    record = MaskingKey(chain.state.chain, who.public_key, 1, identity("second key").public_key, 1)
+    trainer = chain.trainers[0]
+    record = MaskingKey(chain.state.chain, trainer.public_key, 1, identity("second key").public_key, 1)
     stranger = identity("stranger")
     for changed, signer in (
-        (replace(record, height=0), who),
-        (replace(record, height=2), who),
-        (replace(record, key=chain.trainer_processes[0].masking.public_key), who),
+        (replace(record, height=0), trainer),
+        (replace(record, height=2), trainer),
+        (replace(record, key=chain.trainer_processes[0].masking.public_key), trainer),
         (replace(record, member=stranger.public_key), stranger),
     ):
         with chain.refuses("MASK-2"):
             chain.say(changed, signer)
     with chain.refuses("WIRE-13"):
-        chain.say(replace(record, key=bytes(32)), who)
-    chain.say(record, who)
+        chain.say(replace(record, key=bytes(32)), trainer)
+    chain.say(record, trainer)
     with chain.refuses("MASK-2"):
         chain.send(chain.trainer_processes[0].sent[0])
 
@@ -314,16 +316,16 @@ def test_invalid_steps_before_their_turn(chain):
     certified = chain.fork()
     certified.hear(Endorsement, *chain.validator_processes)
     (shares,) = chain.validator_processes[0].show(certified.state)
-    who = chain.validators[0]
+    signer = chain.validators[0]
     with chain.refuses("MASK-10"):
         chain.send(shares)
     with chain.refuses("MASK-11"):
         chain.assess(by=[0])
     with chain.refuses("MASK-9"):
-        chain.say(Endorsement(chain.state.chain, who.public_key, 2, bytes(32)), who)
+        chain.say(Endorsement(chain.state.chain, signer.public_key, 2, bytes(32)), signer)
     with chain.refuses("MASK-9"):
-        chain.say(Endorsement(chain.state.chain, who.public_key, 3, masked.digest), who)
-    endorsement = chain.say(Endorsement(chain.state.chain, who.public_key, 2, masked.digest), who)
+        chain.say(Endorsement(chain.state.chain, signer.public_key, 3, masked.digest), signer)
+    endorsement = chain.say(Endorsement(chain.state.chain, signer.public_key, 2, masked.digest), signer)
     with chain.refuses("MASK-9"):
         chain.send(endorsement)
 
@@ -414,7 +416,8 @@ def test_a_verifier_without_the_log_notices_what_cannot_have_opened_a_sum(chain)
     """MASK-8, MASK-11, MASK-12."""
     fix_list(chain, 1, 2, 3)
     body = finish(chain).body
-    params, unmasking = chain.state.params, body.unmasking
+    params = chain.state.params
+    unmasking = body.unmasking
     assert find_unmasking_defect(params, body) is None
     assert find_unmasking_defect(build_masked_params(min_updates=4), body)[0] == "MASK-8"
     for rule, changes in (
@@ -451,7 +454,7 @@ def test_ranges_follow_the_updates(chain, scale, loss, lowest, highest):
     assert lowest <= chain.state.core.cohort.exponents[0] <= highest
 
 
-def test_clipped_values_are_counted_and_told_to_their_trainer(chain, caplog):
+def test_clipped_values_are_counted_and_reported_to_their_trainer(chain, caplog):
     """MASK-7."""
     chain.scale = 4.0
     (header,) = chain.train(0)

@@ -35,10 +35,10 @@ INVALID = (
 
 def join(chain: Chain, label: object, name: str) -> str:
     """Let a new key join, with an invitation if the chain needs one. Return the name that it gets."""
-    who = identity("joiner", label)
+    signer = identity("joiner", label)
     is_invited = chain.state.params.admission.mode == "invite"
-    chain.join(who, chain.invite(SECRET, max_joins=100) if is_invited else None, SECRET, name)
-    return chain.state.get_name(who.public_key)
+    chain.join(signer, chain.invite(SECRET, max_joins=100) if is_invited else None, SECRET, name)
+    return chain.state.get_name(signer.public_key)
 
 
 def test_the_longest_pod_has_a_name_for_each_of_its_trainers():
@@ -100,10 +100,10 @@ def test_a_claim_that_only_its_trainer_has_signed_occupies_no_name():
 def test_invalid_countersignature_for_another_name():
     """CHAIN-50."""
     chain = Chain(params=build_params(mode="invite"))
-    who = identity("joiner")
-    vouched = SECRET.sign(countersigning_bytes(chain.state.chain, who.public_key, SECRET.public_key, "lab"))
+    signer = identity("joiner")
+    vouched = SECRET.sign(countersigning_bytes(chain.state.chain, signer.public_key, SECRET.public_key, "lab"))
     with pytest.raises(RemoteProtocolError, match="countersignature"):
-        chain.say(Join(chain.state.chain, who.public_key, "clinic", chain.invite(SECRET), vouched), who)
+        chain.say(Join(chain.state.chain, signer.public_key, "clinic", chain.invite(SECRET), vouched), signer)
 
 
 def test_a_removed_member_keeps_its_name():

@@ -21,7 +21,8 @@ def test_the_state_is_private_only_if_it_reveals_more_than_the_models(codec: str
 
 def test_a_credential_holds_for_one_validator_chain_and_vector() -> None:
     chain = Chain()
-    state, validator = chain.state, chain.validators[0]
+    state = chain.state
+    validator = chain.validators[0]
     credential = build_credential(validator, state.chain, MOMENT)
     assert is_validator_credential(state, MOMENT, credential)
     for wrong in (

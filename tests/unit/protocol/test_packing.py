@@ -25,7 +25,7 @@ VOTE = Vote(b"u" * 32, -5, Fault.NONE, 7)
         ("elapsed_ms", None, "a unsigned 32-bit integer"),
     ],
 )
-def test_what_does_not_fit_is_named(field: str, value: Any, expected: str) -> None:
+def test_the_error_names_the_value_that_does_not_fit(field: str, value: Any, expected: str) -> None:
     """WIRE-1: struct alone would cut, fill up or speak of a format."""
     with pytest.raises(LocalProtocolError) as caught:
         encode(replace(VOTE, **{field: value}))

@@ -31,7 +31,8 @@ def test_without_noise_the_params_decide():
 @pytest.mark.parametrize("norm", [0, 1, ONE // 1000, ONE, 77 * ONE, 2**64 - 1])
 def test_a_private_update_is_halved_until_it_is_small(norm):
     genesis = build_chain(1).genesis
-    shift, size = find_probe_shift(genesis, norm), genesis.model.count("train")
+    shift = find_probe_shift(genesis, norm)
+    size = genesis.model.count("train")
     small = (2**-9) ** 2 * size
     assert (norm / ONE / 2**shift) ** 2 <= small * 1.0001
     assert shift == 2 or (norm / ONE / 2 ** (shift - 1)) ** 2 > small

@@ -13,8 +13,10 @@ from flobc.research.simulation.engine import explain_stop
 from tests.support.dialogue import Chain, build_params, digest, identity
 from tests.support.replica import Replica, run
 
-GOOD, BAD = 100_000, -900_000
-SECRET, NEWCOMER = identity("invitation"), identity("newcomer")
+GOOD = 100_000
+BAD = -900_000
+SECRET = identity("invitation")
+NEWCOMER = identity("newcomer")
 
 
 def build_replicas(chain: Chain, honest: int, score=lambda index, header: GOOD) -> list[Replica]:
@@ -55,7 +57,8 @@ def test_replayed_votes_and_updates_do_nothing():
 def test_an_update_from_a_wrong_base_does_nothing():
     """ROUND-3: the prototype applied late deltas to whatever model was newest."""
     chain = Chain(params=build_params("bsp"))
-    late, early = chain.update(0), chain.update(1, base=7)
+    late = chain.update(0)
+    early = chain.update(1, base=7)
     chain.play_round()
     for update in (late, early):
         with chain.refuses("ROUND-5"):
@@ -63,7 +66,7 @@ def test_an_update_from_a_wrong_base_does_nothing():
 
 
 def test_an_update_under_an_unknown_key_does_nothing():
-    """ROUND-1: the prototype registered whoever sent something."""
+    """ROUND-1: the prototype registered any sender of an update."""
     chain = Chain()
     with chain.refuses("ROUND-5"):
         chain.vote(0, chain.update(NEWCOMER), GOOD)
@@ -73,7 +76,8 @@ def test_an_update_under_an_unknown_key_does_nothing():
 def test_a_second_update_under_the_same_sequence_number_does_nothing():
     """ROUND-2: in the prototype the later one overwrote the earlier."""
     chain = Chain()
-    first, second = chain.update(0, norm=1), chain.update(0, norm=2)
+    first = chain.update(0, norm=1)
+    second = chain.update(0, norm=2)
     chain.vote(0, first, GOOD)
     with chain.refuses("ROUND-5"):
         chain.vote(1, second, GOOD)
@@ -84,7 +88,7 @@ def test_a_second_update_under_the_same_sequence_number_does_nothing():
 
 
 def test_one_timeout_forces_no_barrier():
-    """ROUND-17, SYNC-5: nor do f of them, nor one said again and again."""
+    """ROUND-17, SYNC-5: nor do f of them, nor one explanation again and again."""
     chain = Chain()
     chain.votes(chain.update(0), GOOD, GOOD, GOOD)
     chain.timeout(0)
@@ -98,17 +102,17 @@ def test_outsiders_timeouts_force_no_barrier():
     """ROUND-1, ROUND-17: trainers and strangers have no timers."""
     chain = Chain()
     chain.votes(chain.update(0), GOOD, GOOD, GOOD)
-    for who in (*chain.trainers, NEWCOMER):
+    for signer in (*chain.trainers, NEWCOMER):
         with chain.refuses("ROUND-1"):
-            chain.timeout(who)
+            chain.timeout(signer)
     assert chain.state.closed is None
 
 
 # Honest disagreement made it panic.
 
 
-def test_validators_that_disagree_honestly_go_on():
-    """ROUND-10: different shards give different scores; the median decides and nobody is at fault."""
+def test_validators_that_disagree_honestly_still_make_blocks():
+    """ROUND-10: different shards give different scores; the median decides, and no validator is at fault."""
     chain = Chain(params=build_params("bsp"))
     shards = {0: 300_000, 1: -5_000, 2: 40_000, 3: 41_000}
     replicas = build_replicas(chain, 4, lambda index, header: shards[index])
@@ -133,7 +137,7 @@ def play_until_trust_differs(chain: Chain) -> None:
 
 
 @pytest.mark.parametrize("mode", ["open", "invite"])
-def test_a_newcomer_moves_nobody_elses_trust(mode):
+def test_a_newcomer_changes_no_other_trust(mode):
     """CHAIN-9, TRUST-11: under the default policy."""
     chain = Chain(params=build_params(mode=mode, majority_ratio_ppm=1_000_000))
     play_until_trust_differs(chain)
@@ -145,7 +149,7 @@ def test_a_newcomer_moves_nobody_elses_trust(mode):
 
 
 def test_a_newcomer_keeps_the_others_proportions_under_the_prototypes_policy():
-    """TRUST-9: it gets 1/N; nobody's past is erased."""
+    """TRUST-9: it gets 1/N; the others keep their proportions."""
     chain = Chain(params=build_params(mode="open", policy="flobc", majority_ratio_ppm=1_000_000))
     play_until_trust_differs(chain)
     first, second, third = (chain.trust(trainer) for trainer in range(3))
@@ -156,7 +160,7 @@ def test_a_newcomer_keeps_the_others_proportions_under_the_prototypes_policy():
 
 
 @pytest.mark.parametrize("flaw", ["expired", "used up", "wrong countersignature", "none"])
-def test_nobody_joins_without_a_good_invitation(flaw):
+def test_a_join_needs_a_valid_invitation(flaw):
     """CHAIN-9: the prototype had no admission at all."""
     chain = Chain(params=build_params(mode="invite"))
     chain.play_round()
@@ -172,7 +176,7 @@ def test_nobody_joins_without_a_good_invitation(flaw):
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
-def test_a_dead_trainer_stalls_nobody(scheme):
+def test_a_dead_trainer_stalls_no_round(scheme):
     """SYNC-6, SYNC-7: a deadline is a quorum of timers; later the dead one is no longer waited for."""
     chain = Chain(params=build_params(scheme, majority_ratio_ppm=1_000_000, liveness_rounds=2))
     replicas = build_replicas(chain, 4)
@@ -201,7 +205,7 @@ SCORE = 1_000_000
 
 @pytest.mark.parametrize("liars", [1, 2])
 def test_lying_validators_neither_stop_nor_steer(liars):
-    """ROUND-10: f of 3f + 1 vote the opposite of everybody, first and on everything."""
+    """ROUND-10: f of 3f + 1 vote the opposite of the honest validators, first and on everything."""
     count = 3 * liars + 1
     chain = Chain(validators=count, params=build_params("bsp"))
     good = {0: True, 1: True, 2: False}
@@ -221,10 +225,12 @@ def test_a_validator_that_seals_twice_stops_nothing():
     """ROUND-15, CHAIN-12: its second seal is refused, and evidence takes its votes."""
     chain = Chain()
     chain.close_round()
-    model, other = digest("model"), digest("other")
+    model = digest("model")
+    other = digest("other")
     for validator in range(3):
         chain.ready(validator, model)
-    first, second = chain.build_seal(3, model), chain.build_seal(3, other)
+    first = chain.build_seal(3, model)
+    second = chain.build_seal(3, other)
     with chain.refuses("ROUND-15"):
         chain.send(second)
     chain.send(first)
@@ -247,26 +253,26 @@ def test_silent_validators_up_to_f_stop_nothing(validators, silent):
 
 @pytest.mark.parametrize(("validators", "silent"), [(4, 2), (7, 3), (3, 1)])
 def test_one_silent_validator_more_stops_the_chain_and_says_why(validators, silent):
-    """CHAIN-5, ROUND-16: it stops, it does not fork, and the person learns who is missing."""
+    """CHAIN-5, ROUND-16: it stops, it does not fork, and the person learns which validators are missing."""
     chain = Chain(validators=validators, params=build_params("bsp"))
     replicas = build_replicas(chain, validators - silent)
     assert not play_replicas(chain, replicas, 1)
     state = replicas[0].state
     assert (state.height, state.closed) == (0, None)
-    said = explain_stop(state)
-    assert f"{validators - silent} of {validators} validators voted" in said
-    assert f"but {state.quorum} must" in said
+    explanation = explain_stop(state)
+    assert f"{validators - silent} of {validators} validators voted" in explanation
+    assert f"but {state.quorum} must" in explanation
 
 
 def test_validators_lost_between_vote_and_seal_stop_the_chain_and_it_says_why():
-    """ROUND-14, ROUND-16: it goes on where it stopped as soon as they are back."""
+    """ROUND-14, ROUND-16: it resumes as soon as they are back."""
     chain = Chain()
     chain.close_round()
     model = digest("model")
     chain.ready(0, model)
     chain.ready(1, model)
-    said = explain_stop(chain.state)
-    assert "block 1 has 2 readys and 0 seals, but needs both from 3 of 4 validators" in said
+    explanation = explain_stop(chain.state)
+    assert "block 1 has 2 readys and 0 seals, but needs both from 3 of 4 validators" in explanation
     chain.ready(2, model)
     for validator in range(3):
         chain.seal(validator, model)

@@ -15,14 +15,15 @@ from tests.support.secretive_chain import SecretiveChain
 
 
 def test_a_key_holds_from_the_next_block_on():
-    """PRIV-6: whoever knows block 1 knows the key for updates from there; updates from block 0 need the old one."""
+    """PRIV-6: block 1 names the key for updates from there; updates from block 0 need the old one."""
     chain = SecretiveChain()
     signing = tuple(one.public_key for one in chain.validators)
     chain.announce(1, 1)
     chain.close_round(0, 1, 2)
     chain.announce(2, 1)  # too late for block 1, whose state is fixed
     chain.commit()
-    first, second = identity("reading", 1, 1).public_key, identity("reading", 2, 1).public_key
+    first = identity("reading", 1, 1).public_key
+    second = identity("reading", 2, 1).public_key
     assert get_recipients(chain.state, 0) == signing
     assert get_recipients(chain.state, 1) == (signing[0], first, signing[2], signing[3])
     chain.play_round()
@@ -33,7 +34,7 @@ def test_a_key_holds_from_the_next_block_on():
 def test_all_nodes_know_the_same_recipients():
     """PRIV-6: a trainer that knows only the state in a block's header, and any validator that is ahead of it."""
     chain = SecretiveChain(max_staleness=3)
-    told: dict[int, tuple[bytes, ...]] = {}
+    expected: dict[int, tuple[bytes, ...]] = {}
     for height in range(12):
         for validator in range(4):
             if height % (validator + 1) == 0:
@@ -41,10 +42,10 @@ def test_all_nodes_know_the_same_recipients():
                 chain.announce(validator, entries[-1].number + 1 if entries else 1)
         chain.close_round()
         header_state = dataclasses.replace(chain.state, core=decode(type(chain.state.core), encode(chain.state.core)))
-        told[height + 1] = get_recipients(header_state, height + 1)
+        expected[height + 1] = get_recipients(header_state, height + 1)
         chain.commit()
         for base in range(max(1, height - 2), height + 2):
-            assert get_recipients(chain.state, base) == told[base]
+            assert get_recipients(chain.state, base) == expected[base]
 
 
 @pytest.mark.parametrize(("scheme", "window"), [("bsp", 0), ("bap", 2)])
@@ -68,7 +69,7 @@ def test_a_key_is_forgotten_when_no_update_needs_it(scheme: str, window: int):
 
 
 def test_invalid_announcements():
-    """PRIV-6: an old one again, another number, a key that nobody can use, a second one before the next block."""
+    """PRIV-6: an old one again, another number, an invalid key, a second one before the next block."""
     chain = SecretiveChain()
     first = chain.announce(0, 1)
     with chain.refuses("PRIV-6"):
@@ -86,7 +87,7 @@ def test_invalid_announcements():
 
 
 def test_invalid_announcements_of_others():
-    """ROUND-1, WIRE-9: nobody can take away a validator's key, so that it reads nothing any more."""
+    """ROUND-1, WIRE-9: no other key can replace a validator's key, so that it reads nothing any more."""
     chain = SecretiveChain()
     record = decode_record(chain.announce(0, 1))
     assert isinstance(record, ReadingKey)

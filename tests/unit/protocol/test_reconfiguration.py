@@ -49,10 +49,10 @@ class EncryptedChain(ChangingChain):
     def update(self, trainer: int | Identity, base: int | None = None, k: int = 0, **changes: Any) -> UpdateHeader:
         return super().update(trainer, base, k, num_chunks=2, **changes)
 
-    def announce(self, who: Identity) -> bytes:
-        number = get_next_number(self.state, who.public_key)
-        key = identity("reading key", who.public_key, number).public_key
-        self.say(ReadingKey(self.state.chain, who.public_key, number, key), who)
+    def announce(self, signer: Identity) -> bytes:
+        number = get_next_number(self.state, signer.public_key)
+        key = identity("reading key", signer.public_key, number).public_key
+        self.say(ReadingKey(self.state.chain, signer.public_key, number, key), signer)
         return key
 
 
@@ -81,7 +81,8 @@ def test_the_old_validators_certify_the_change_and_the_new_ones_the_next_block()
 def test_a_plan_needs_a_quorum_for_the_same_plan() -> None:
     """CHAIN-14"""
     chain = ChangingChain()
-    plan, rival = chain.build_plan(round_timeout_ms=1_000), chain.build_plan(round_timeout_ms=2_000)
+    plan = chain.build_plan(round_timeout_ms=1_000)
+    rival = chain.build_plan(round_timeout_ms=2_000)
     for validator, approved in enumerate((plan, plan, rival, rival)):
         chain.approve(validator, approved)
     assert chain.play_round().header.next_configuration is None
@@ -209,16 +210,19 @@ def test_a_validator_that_has_left_neither_votes_nor_reads() -> None:
     pending = chain.update(2)
     chain.vote(3, pending)
     chain.vote(0, pending)
+
     change = chain.carry_out(chain.build_plan(chain.validators[:3]), 0, 1)
     assert list(chain.state.core.pending[pending.update_id].votes) == [chain.validators[0].public_key]
     assert key in get_recipients(chain.state, change.height - 1), "the others still check this box"
     assert key not in get_recipients(chain.state, change.height)
     with chain.refuses("ROUND-1"):
         chain.timeout(leaving)
+
     assert find_oldest_number(chain.state, leaving.public_key) == 1
     chain.play_round(0, 1)
     chain.play_round(0, 1)
     assert find_oldest_number(chain.state, leaving.public_key) > 1
+
     chain.schedule(chain.build_plan([*chain.validators, leaving]))
     with chain.refuses("PRIV-6"):
         chain.say(ReadingKey(chain.state.chain, leaving.public_key, 1, key), leaving)
@@ -273,7 +277,7 @@ def test_a_removed_trainer_stays_out_until_a_plan_admits_it() -> None:
 
 @pytest.mark.parametrize("old", ["penalty", "flobc_plus", "flobc", "none"])
 @pytest.mark.parametrize("new", ["penalty", "flobc_plus", "flobc", "none"])
-def test_the_chain_goes_on_with_any_trust_policy_and_other_trainers(old: str, new: str) -> None:
+def test_the_chain_continues_with_any_trust_policy_and_other_trainers(old: str, new: str) -> None:
     """CHAIN-18"""
     chain = ChangingChain(params=build_params("bsp", policy=old))
     chain.play_round()
@@ -326,9 +330,9 @@ def test_what_a_quorum_had_forgotten_stays_forgotten_and_its_grants_end() -> Non
     """CHAIN-18, PRIV-9, PRIV-11"""
     chain = EncryptedChain(scheme="bsp")
     chain.play_round()
-    for who in chain.validators[:3]:
-        chain.say(Forget(chain.state.chain, who.public_key, 1), who)
-        chain.say(Grant(chain.state.chain, who.public_key, 1, STRANGER.public_key, 1, 1), who)
+    for signer in chain.validators[:3]:
+        chain.say(Forget(chain.state.chain, signer.public_key, 1), signer)
+        chain.say(Grant(chain.state.chain, signer.public_key, 1, STRANGER.public_key, 1, 1), signer)
     chain.carry_out(chain.build_plan(NEWCOMERS))
     assert is_forgotten(chain.state, chain.trainers[0].public_key, 0)
     assert count_approvals(chain.state, STRANGER.public_key, 1, 1) == 0
@@ -402,7 +406,7 @@ def test_invalid_validators_that_have_left_certify_nothing(replaced: ChangingCha
 
 
 def test_invalid_validators_cannot_appoint_themselves(replaced: ChangingChain) -> None:
-    """CHAIN-17: not by naming themselves, a block that appoints nobody, or a block that only they have sealed."""
+    """CHAIN-17: not by naming themselves, a block without a plan, or a block that only they have sealed."""
     keys = list_keys(NEWCOMERS)
     coup = forge(replaced, replaced.blocks[3], list(keys), validators=keys, configured_at=0)
     for configured_at, find in ((0, None), (1, replaced.blocks[0].certified_header), (4, coup), (4, None), (9, None)):
@@ -430,8 +434,10 @@ def test_every_checkpoint_leads_to_the_same_state(replaced: ChangingChain) -> No
 
 
 def convict(chain: ChangingChain, index: int) -> None:
-    who = chain.validators[index]
-    chain.send(chain.evidence(*(sign(Seal(chain.state.chain, who.public_key, 1, digest(n)), who) for n in (1, 2))))
+    signer = chain.validators[index]
+    chain.send(
+        chain.evidence(*(sign(Seal(chain.state.chain, signer.public_key, 1, digest(n)), signer) for n in (1, 2)))
+    )
 
 
 @pytest.mark.parametrize("is_convicted_later", [False, True])

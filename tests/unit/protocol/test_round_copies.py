@@ -39,8 +39,8 @@ def test_a_copy_gains_and_dilutes_nothing():
     assert weights[0][1] == 0
 
 
-def test_a_copied_header_without_a_payload_silences_nobody():
-    """ROUND-11: one liar's vote puts a copy in front, but nobody else can vote on it."""
+def test_a_copied_header_without_a_payload_does_not_block_the_original():
+    """ROUND-11: one liar's vote puts a copy in front, but no other validator can vote on it."""
     chain = everybody()
     update = chain.update(0)
     chain.vote(3, chain.update(1, payload_root=update.payload_root), GOOD)
@@ -50,7 +50,7 @@ def test_a_copied_header_without_a_payload_silences_nobody():
     assert chain.outcomes() == [(0, "ACCEPTED"), (2, "ACCEPTED")]
 
 
-def test_a_faulty_or_bad_copy_silences_nobody():
+def test_a_faulty_or_bad_copy_does_not_block_the_original():
     """ROUND-11: the copy's header may lie about the norm, or name a base where the payload does harm."""
     chain = everybody()
     update = chain.update(0)
@@ -61,7 +61,7 @@ def test_a_faulty_or_bad_copy_silences_nobody():
     assert chain.outcomes() == [(1, "FAULT"), (2, "LOW_SCORE"), (0, "ACCEPTED")]
 
 
-def test_equivocation_over_a_copied_payload_silences_nobody():
+def test_equivocation_over_a_copied_payload_does_not_block_the_original():
     """ROUND-11, CHAIN-12: a conviction remembers an identity, not a claim to its payload."""
     chain = everybody()
     update = chain.update(0)

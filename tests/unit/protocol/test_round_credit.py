@@ -22,7 +22,8 @@ def test_a_fault_counts_even_beside_an_accepted_update():
 def test_a_superseded_update_counts_for_nothing():
     """ROUND-11, TRUST-12: of two accepted updates the newer one is used and credited, the other left alone."""
     params = build_params(majority_ratio_ppm=1_000_000, accept_tolerance=100_000)
-    once, twice = Chain(params=params), Chain(params=params)
+    once = Chain(params=params)
+    twice = Chain(params=params)
     twice.votes(twice.update(0, k=0), -90_000, -90_000, -90_000)
     for chain in (once, twice):
         chain.votes(chain.update(0, k=1), GOOD, GOOD, GOOD)

@@ -41,7 +41,8 @@ EVERYBODY = build_params(majority_ratio_ppm=1_000_000)
 
 def test_invalid_senders():
     """ROUND-1, WIRE-9: strangers, trainers in a validator's place, forgers and other chains."""
-    chain, other = Chain(), Chain(salt="b")
+    chain = Chain()
+    other = Chain(salt="b")
     update = chain.update(0)
     for stranger in (identity("stranger"), chain.trainers[0]):
         batch = replace(chain.build_vote(0, update), validator=stranger.public_key)
@@ -134,7 +135,8 @@ def test_a_base_may_be_stale_but_not_too_stale():
 def test_what_does_not_apply_in_a_batch_is_skipped_alone():
     """ROUND-4: its sender may be honest and late."""
     chain = Chain()
-    good, bad = chain.update(0), chain.update(1, num_examples=0)
+    good = chain.update(0)
+    bad = chain.update(1, num_examples=0)
     votes = tuple(Vote(compute_update_id(item), GOOD, Fault.NONE, 1) for item in (bad, good))
     key = chain.validators[0].public_key
     chain.say(build_batch(chain.state, key, (bad, good), votes), chain.validators[0])
@@ -144,7 +146,8 @@ def test_what_does_not_apply_in_a_batch_is_skipped_alone():
 def test_a_header_enters_only_with_a_vote_on_it():
     """ROUND-5."""
     chain = Chain()
-    voted, other = chain.update(0), chain.update(1)
+    voted = chain.update(0)
+    other = chain.update(1)
     batch = replace(chain.build_vote(0, voted), headers=(other,))
     with chain.refuses("ROUND-5"):
         chain.say(batch, chain.validators[0])
@@ -155,10 +158,10 @@ def test_invalid_oversize_batches():
     chain = Chain()
     update = chain.update(0)
     vote = Vote(update.update_id, GOOD, Fault.NONE, 1)
-    who = chain.validators[0]
+    signer = chain.validators[0]
     with chain.refuses("ROUND-5"):
-        chain.say(build_batch(chain.state, who.public_key, (update,) * (MAX_LIST_LENGTH + 1), [vote]), who)
-    chain.say(build_batch(chain.state, who.public_key, (update,) * MAX_LIST_LENGTH, [vote]), who)
+        chain.say(build_batch(chain.state, signer.public_key, (update,) * (MAX_LIST_LENGTH + 1), [vote]), signer)
+    chain.say(build_batch(chain.state, signer.public_key, (update,) * MAX_LIST_LENGTH, [vote]), signer)
 
 
 def test_the_first_vote_counts():
@@ -268,7 +271,7 @@ def test_tiny_updates_cannot_make_honest_ones_faulty():
 
 
 def test_fast_trainers_with_tiny_updates_cannot_shut_the_others_out():
-    """ROUND-7, ROUND-8: whoever sets the first bound; norms above it raise it, and are rejections only."""
+    """ROUND-7, ROUND-8: however the first bound is set, norms above it raise it, and are rejections only."""
     chain = Chain(trainers=5, params=EVERYBODY)
     play_with_norms(chain, 1, 1, 1, 1000, 1000)
     assert bound(chain) == 4
@@ -304,7 +307,8 @@ def test_no_bound_without_a_factor():
 def test_a_fault_needs_a_majority_of_the_votes():
     """ROUND-8, ROUND-10: the fault's code is the lower median of those named."""
     chain = Chain(trainers=2, params=EVERYBODY)
-    one, two = chain.update(0), chain.update(1)
+    one = chain.update(0)
+    two = chain.update(1)
     chain.faults(one, Fault.NORM_MISMATCH, Fault.NORM_MISMATCH)
     chain.vote(3, one, GOOD)
     chain.faults(two, Fault.NON_FINITE)
@@ -388,7 +392,8 @@ def test_the_outcome_is_frozen_at_the_closing_record():
     for trainer in range(3):
         if chain.state.closed is None:
             chain.votes(chain.update(trainer), GOOD, GOOD, GOOD)
-    closed, late = chain.state.closed, chain.update(3, base=0)
+    closed = chain.state.closed
+    late = chain.update(3, base=0)
     chain.votes(late, GOOD, GOOD, GOOD)
     chain.join(identity("newcomer"))
     assert chain.state.closed == closed
@@ -447,7 +452,7 @@ def test_the_untrained_models_loss_is_kept_as_the_unit_of_scores():
 
 
 def test_readys_may_change_until_a_quorum_agrees():
-    """ROUND-13, ROUND-14: the last one counts, so a wrong node can be mended; then the header is locked."""
+    """ROUND-13, ROUND-14: the last one counts, so a wrong node can be fixed; then the header is locked."""
     chain = Chain()
     chain.close_round()
     chain.ready(0, MODEL)
@@ -467,14 +472,14 @@ def test_readys_may_change_until_a_quorum_agrees():
 def test_invalid_readys():
     """ROUND-13: no closed round, another height, or a header that does not follow from the log."""
     chain = Chain()
-    who = chain.validators[0]
-    ready = Ready(chain.state.chain, who.public_key, 1, digest("header"), RoundResult(MODEL))
+    signer = chain.validators[0]
+    ready = Ready(chain.state.chain, signer.public_key, 1, digest("header"), RoundResult(MODEL))
     with chain.refuses("ROUND-13"):
-        chain.say(ready, who)
+        chain.say(ready, signer)
     chain.close_round()
     for wrong in (ready, replace(ready, height=2)):
         with chain.refuses("ROUND-13"):
-            chain.say(wrong, who)
+            chain.say(wrong, signer)
 
 
 def test_seals_count_for_the_locked_header_only():
@@ -536,10 +541,10 @@ def test_invalid_timeouts():
         with chain.refuses("ROUND-17"):
             chain.timeout(1, height=height, step=step)
     chain.close_round()
-    who = chain.validators[3]
+    signer = chain.validators[3]
     for height in (1, 2):
         with chain.refuses("ROUND-17"):
-            chain.say(Timeout(chain.state.chain, who.public_key, height, 0), who)
+            chain.say(Timeout(chain.state.chain, signer.public_key, height, 0), signer)
 
 
 def test_payloads_are_no_records_of_the_log():
@@ -579,14 +584,18 @@ def test_invalid_ready_with_too_few_shares():
     """ROUND-13."""
     chain = Chain()
     chain.close_round()
-    result, who = build_result(chain.state.closed, MODEL), chain.validators[0]
+    result = build_result(chain.state.closed, MODEL)
+    signer = chain.validators[0]
     header = compute_header_digest(build_header(chain.state.closed, MODEL))
     with chain.refuses("ROUND-13"):
-        chain.say(Ready(chain.state.chain, who.public_key, 1, header, replace(result, shares=result.shares[1:])), who)
+        chain.say(
+            Ready(chain.state.chain, signer.public_key, 1, header, replace(result, shares=result.shares[1:])), signer
+        )
 
 
 def test_the_ready_of_the_largest_chain_fits_into_a_record():
     """WIRE-11."""
-    shares, treatments = (1,) * MAX_TRAINERS, (Treatment.USED,) * MAX_TRAINERS
+    shares = (1,) * MAX_TRAINERS
+    treatments = (Treatment.USED,) * MAX_TRAINERS
     result = RoundResult(MODEL, OptimizerState(1, (MODEL, MODEL)), "norm_clipped_weighted_mean", shares, treatments)
     assert len(encode_record(Ready(MODEL, MODEL, 1, MODEL, result))) <= MAX_RECORD_BYTES

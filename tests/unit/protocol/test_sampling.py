@@ -1,4 +1,4 @@
-"""Partial participation: who is drawn, who is waited for, and what happens if the sample is silent."""
+"""Partial participation: which trainers are drawn and awaited, and what happens if the sample is silent."""
 
 from __future__ import annotations
 
@@ -31,13 +31,15 @@ def test_the_sample_has_its_size_and_is_fair(share: int, least: int, size: int) 
     trainers = {digest(at): TrainerEntry(0, by_genesis=True) for at in range(100)}
     samples = [draw_sample(params, trainers, digest("seed", seed)) for seed in range(500)]
     assert {len(sample) for sample in samples} == {size}
-    counts, mean = Counter(key for sample in samples for key in sample), 5 * size
+    counts = Counter(key for sample in samples for key in sample)
+    mean = 5 * size
     assert all(abs(counts[key] - mean) < 4.5 * mean**0.5 for key in trainers)
 
 
 def test_only_the_sample_trains_and_it_makes_a_whole_step() -> None:
     """SYNC-17, AGG-W3. Trainers that were not drawn for many rounds are still waited for."""
-    chain, seen = build_chain(liveness_rounds=1), set()
+    chain = build_chain(liveness_rounds=1)
+    seen = set()
     for _ in range(12):
         drawn = list_drawn(chain)
         assert [
@@ -101,5 +103,6 @@ def test_a_late_update_needs_the_sample_of_its_own_base() -> None:
     chain.play_round(first)
     with chain.refuses("ROUND-5"):
         chain.vote(0, chain.update(min(set(range(8)) - {first, late}), base=0))
-    chain.vote(0, update := chain.update(late, base=0))
+    update = chain.update(late, base=0)
+    chain.vote(0, update)
     assert update.update_id in chain.state.core.pending

@@ -16,7 +16,7 @@ from tests.support.dialogue import Chain, build_batch, build_params, identity
 def chain():
     """After one block. Of the drawn trainers, some were accepted and one is pending."""
     made = Chain(trainers=10, params=build_params("bap", participation_ppm=600_000))
-    late, *others = (at for at, who in enumerate(made.trainers) if who.public_key in made.state.core.samples[0])
+    late, *others = (at for at, trainer in enumerate(made.trainers) if trainer.public_key in made.state.core.samples[0])
     made.vote(0, made.update(late))
     made.close_round(*others)
     core = made.state.core
@@ -30,15 +30,15 @@ def test_each_trainer_decides_with_its_part_as_with_the_whole_state(chain):
     state = chain.state
     tree = StateTree(state.core)
     outcomes = set()
-    for who in (*chain.trainers, *(identity("stranger", number) for number in range(20))):
-        key = who.public_key
+    for trainer in (*chain.trainers, *(identity("stranger", number) for number in range(20))):
+        key = trainer.public_key
         own = replace(state, core=read_state_proof(tree.prove([key]), state.head.header, [key]))
         assert len(own.core.trainers) <= 1
         duties = get_duties(TrainerRole(key), own)
-        residual = choose_residual(own, [chain.update(who, 0)])
+        residual = choose_residual(own, [chain.update(trainer, 0)])
         assert (duties, residual) == (
             get_duties(TrainerRole(key), state),
-            choose_residual(state, [chain.update(who, 0)]),
+            choose_residual(state, [chain.update(trainer, 0)]),
         )
         outcomes.add((bool(duties), residual is None))
     assert len(outcomes) > 2
@@ -46,7 +46,7 @@ def test_each_trainer_decides_with_its_part_as_with_the_whole_state(chain):
 
 def test_invalid_proofs_that_hide_or_change_an_entry(chain):
     tree = StateTree(chain.state.core)
-    keys = [who.public_key for who in chain.trainers]
+    keys = [trainer.public_key for trainer in chain.trainers]
     true = tree.prove([keys[4]])
     (own,) = true.leaves
     (before,) = tree.prove([keys[3]]).leaves
@@ -64,10 +64,10 @@ def test_invalid_proofs_that_hide_or_change_an_entry(chain):
 def test_ten_times_the_trainers_add_a_few_hashes_to_a_proof():
     def measure(trainers):
         chain = Chain(validators=1, trainers=trainers, params=build_params("ssp"))
-        who = chain.validators[0]
+        validator = chain.validators[0]
         headers = tuple(map(chain.update, chain.trainers))
         votes = [Vote(header.update_id, 0, Fault.NONE, 1) for header in headers]
-        chain.say(build_batch(chain.state, who.public_key, headers, votes), who)
+        chain.say(build_batch(chain.state, validator.public_key, headers, votes), validator)
         block = chain.commit()
         return len(encode(block.certified_header) + encode(StateTree(chain.state.core).prove([headers[0].trainer])))
 

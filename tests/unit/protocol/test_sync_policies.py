@@ -66,7 +66,7 @@ def test_all_active_decided_is_complete(params):
 
 @pytest.mark.parametrize("params", ALL)
 def test_count_conditions_need_an_active_trainer(params):
-    """SYNC-3, SYNC-4: in an open chain nobody is active at first, and a deadline closes."""
+    """SYNC-3, SYNC-4: in an open chain no trainer is active at first, and a deadline closes."""
     nobody_active = view(0, 1, active=())
     assert decide(params, nobody_active) == Open(Timer(0, 1000))
     assert decide(params, advance_step(nobody_active)) == Close("deadline")
@@ -95,7 +95,7 @@ def test_majority_is_rounded_up(ratio_ppm, needed):
 
 @pytest.mark.parametrize("params", [BSP, BAP])
 def test_deadline_closes_with_what_is_there(params):
-    """SYNC-6: one dead trainer stalls nobody."""
+    """SYNC-6: one dead trainer stalls no round."""
     assert decide(params, advance_step(view(0))) == Close("deadline")
 
 

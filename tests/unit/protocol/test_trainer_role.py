@@ -33,7 +33,7 @@ def build_role(*signed: tuple[int, int]) -> rules.TrainerRole:
     return role
 
 
-def owed(role: rules.TrainerRole, state: ChainState) -> tuple[int, int] | None:
+def find_due_update(role: rules.TrainerRole, state: ChainState) -> tuple[int, int] | None:
     duties = rules.get_duties(role, state)
     assert len(duties) <= 1
     return next(((duty.base_height, duty.k) for duty in duties if isinstance(duty, Train)), None)
@@ -56,18 +56,18 @@ def owed(role: rules.TrainerRole, state: ChainState) -> tuple[int, int] | None:
 def test_the_next_identity_is_above_all_before(
     signed: tuple[tuple[int, int], ...], height: int, expected: tuple[int, int] | None
 ) -> None:
-    assert owed(build_role(*signed), build_state("bap", height)) == expected
+    assert find_due_update(build_role(*signed), build_state("bap", height)) == expected
 
 
 def test_one_update_a_base_under_bsp() -> None:
-    assert owed(build_role(), build_state("bsp", 2)) == (2, 0)
-    assert owed(build_role((2, 0)), build_state("bsp", 2)) is None
+    assert find_due_update(build_role(), build_state("bsp", 2)) == (2, 0)
+    assert find_due_update(build_role((2, 0)), build_state("bsp", 2)) is None
 
 
-def test_a_base_that_was_used_is_done_with() -> None:
+def test_a_used_base_gets_no_more_updates() -> None:
     """ROUND-3."""
-    assert owed(build_role(), build_state("bap", 2, last_used=2)) is None
-    assert owed(build_role(), build_state("bap", 2, last_used=1)) == (2, 0)
+    assert find_due_update(build_role(), build_state("bap", 2, last_used=2)) is None
+    assert find_due_update(build_role(), build_state("bap", 2, last_used=1)) == (2, 0)
 
 
 @pytest.mark.parametrize(

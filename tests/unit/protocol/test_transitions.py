@@ -24,10 +24,12 @@ def get_phase(state: ChainState) -> Phase:
 
 def list_moves(chain: Chain) -> set[Move]:
     """What each record of a chain's log did to the phase of its round."""
-    state, moves = build_initial_state(chain.state.genesis), set()
+    state = build_initial_state(chain.state.genesis)
+    moves = set()
     for record in chain.log:
         step = take_record(state, record)
-        before, state = get_phase(step.before), step.after
+        before = get_phase(step.before)
+        state = step.after
         if before is not get_phase(state):
             moves.add((type(decode_record(record)), before, get_phase(state)))
     return moves

@@ -131,7 +131,7 @@ def test_flobc_starts_again_when_nothing_is_left():
 
 
 def test_flobc_newcomer_erases_nothing():
-    """TRUST-9: joining used to reset everybody's trust."""
+    """TRUST-9: in the prototype, a join reset the trust of all trainers."""
     state = credit(FLOBC, genesis(FLOBC, A, B), [scored(A, 500_000)], 1)
     assert trust_of(state) == {0: 666_666_667, 1: 333_333_333}
     assert trust_of(admit(FLOBC, state, C, 2)) == {

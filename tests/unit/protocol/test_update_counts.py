@@ -44,7 +44,7 @@ def test_a_trainer_cannot_hide_an_update():
     assert count(chain) == 3
 
 
-def owed(chain: Chain, *signed) -> list[Train]:
+def list_trainings(chain: Chain, *signed) -> list[Train]:
     role = rules.TrainerRole(chain.trainers[0].public_key)
     for header in signed:
         role = rules.on_published(role, header)
@@ -57,12 +57,13 @@ def test_the_next_header_continues_the_count(remembers):
     chain = build_chain()
     first = chain.update(0, updates=5)
     chain.votes(first, 0, 0, 0)
-    actual = owed(chain, *([first] if remembers else []))
+    actual = list_trainings(chain, first) if remembers else list_trainings(chain)
     assert [duty.updates for duty in actual] == [6]
 
 
 def test_a_private_trainer_publishes_one_update_per_base():
     """PRIV-17"""
-    open_chain, private = build_chain(), build_chain(noise=1_000_000)
-    assert [duty.k for duty in owed(open_chain, open_chain.update(0))] == [1]
-    assert owed(private, private.update(0)) == []
+    open_chain = build_chain()
+    private = build_chain(noise=1_000_000)
+    assert [duty.k for duty in list_trainings(open_chain, open_chain.update(0))] == [1]
+    assert list_trainings(private, private.update(0)) == []

@@ -1,4 +1,4 @@
-"""What a validator owes, and what it must not let itself be led into."""
+"""A validator's duties, and the inputs that must not mislead it."""
 
 from dataclasses import replace
 from itertools import count
@@ -27,7 +27,7 @@ from tests.support.replica import Replica, compute_model, get_duties, run
 def build_simulation(chain: Chain, silent: int = 0) -> list[Replica]:
     log: list[bytes] = []
     honest = list(enumerate(chain.validators))[: len(chain.validators) - silent]
-    return [Replica(i, who, chain.genesis, log, lambda index, header: 100_000) for i, who in honest]
+    return [Replica(i, signer, chain.genesis, log, lambda index, header: 100_000) for i, signer in honest]
 
 
 def deliver(replicas: list[Replica], *headers) -> None:
@@ -36,7 +36,7 @@ def deliver(replicas: list[Replica], *headers) -> None:
             replica.deliver(header)
 
 
-def test_junk_on_the_updates_topic_stalls_nobody():
+def test_junk_on_the_updates_topic_stalls_no_round():
     """ROUND-4: more unsigned headers in a member's name than fit in a batch; none is scored, all votes come through."""
     chain = Chain(params=build_params("bsp"))
     replicas = build_simulation(chain)
@@ -115,8 +115,8 @@ def test_equivocation_costs_a_validator_one_piece_of_evidence_however_often_it_i
     deliver(replicas, *(chain.update(0, norm=norm) for norm in range(1, 20)), chain.update(1), chain.update(2))
     assert all(len(replica.role.evidence) == 1 for replica in replicas)
     assert run(replicas, lambda state: state.height == 1)
-    said = [decode_record(record) for record in replicas[0].log]
-    assert sum(isinstance(record, Evidence) for record in said) == 1
+    records = [decode_record(record) for record in replicas[0].log]
+    assert sum(isinstance(record, Evidence) for record in records) == 1
     replicas[0].step()
     assert replicas[0].role.evidence == {}
     assert replicas[0].state.core.trust.entries[chain.trainers[0].public_key].probation > 0
@@ -163,8 +163,8 @@ def test_a_batch_holds_what_the_log_lacks_and_no_more():
     assert len(reported) == len(set(reported))
 
 
-def test_nothing_is_owed_twice_after_a_restart():
-    """CHAIN-10: duties follow from the log and the saved seal; a second run over the same log owes nothing."""
+def test_no_duty_is_repeated_after_a_restart():
+    """CHAIN-10: duties follow from the log and the saved seal; a second run over the same log has none."""
     chain = Chain(params=build_params("bsp"))
     replicas = build_simulation(chain)
     deliver(replicas, *(chain.update(trainer) for trainer in range(3)))
@@ -178,7 +178,7 @@ def test_nothing_is_owed_twice_after_a_restart():
 
 
 def test_a_muted_validator_gets_ready_and_seals_but_does_not_vote():
-    """CHAIN-12: equivocation takes a key's votes; the chain goes on with the others' and with its seals."""
+    """CHAIN-12: equivocation takes a key's votes; the chain continues with the others' and with its seals."""
     chain = Chain(params=build_params("bsp"))
     chain.close_round()
     chain.send(chain.evidence(chain.build_seal(3, b"m" * 32), chain.build_seal(3, b"n" * 32)))
@@ -188,17 +188,17 @@ def test_a_muted_validator_gets_ready_and_seals_but_does_not_vote():
     length = len(replicas[0].log)
     deliver(replicas, *(chain.update(trainer, base=1) for trainer in range(3)))
     assert run(replicas, lambda state: state.height == 2)
-    said = [decode_record(record) for record in replicas[0].log[length:]]
+    records = [decode_record(record) for record in replicas[0].log[length:]]
     muted = chain.validators[3].public_key
-    assert {type(record) for record in said if record.sender == muted} <= {Ready, Seal}
-    assert {record.validator for record in said if isinstance(record, VoteBatch)} == {
+    assert {type(record) for record in records if record.sender == muted} <= {Ready, Seal}
+    assert {record.validator for record in records if isinstance(record, VoteBatch)} == {
         one.public_key for one in chain.validators[:3]
     }
 
 
 @pytest.mark.parametrize("counted", [True, False])
 def test_a_second_seal_in_the_log_is_reported(counted):
-    """CHAIN-12: the chain refuses it; whoever reads it makes it evidence, once, even if neither seal was needed."""
+    """CHAIN-12: the chain refuses it; its reader makes it evidence, once, even if neither seal was needed."""
     chain = Chain(params=build_params("bsp"))
     replicas = build_simulation(chain, silent=1)
     chain.close_round()
@@ -217,8 +217,8 @@ def test_a_second_seal_in_the_log_is_reported(counted):
     assert sum(isinstance(decode_record(record), Evidence) for record in replicas[0].log) == 1
 
 
-def test_records_that_convict_nobody_leave_no_trace():
-    """CHAIN-12: copies, junk, forged seals and seals of a height nobody holds another seal for."""
+def test_records_that_prove_no_conflict_leave_no_trace():
+    """CHAIN-12: copies, junk, forged seals and seals without a second one at their height."""
     chain = Chain(params=build_params("bsp"))
     chain.close_round()
     lie = chain.build_seal(3, digest("lie"))
@@ -249,7 +249,8 @@ def test_a_vote_is_due_until_the_log_has_it():
     replica._perform(next(duty for duty in get_duties(replica.role, replica.state)))
     for duty in [*rules.find_scoring_duties(replica.role, replica.state)]:
         replica._perform(duty)
-    role, state = replica.role, replica.state
+    role = replica.role
+    state = replica.state
     batch = rules.build_vote_batch(role, state)
     assert len(read_votes(state, batch)) == len(role.updates.unlogged) == 2
     assert rules.build_vote_batch(role, state) == batch

@@ -172,7 +172,7 @@ def test_a_third_that_lies_gets_at_most_its_share(honest, data):
     assert sum(weights[: len(lies)]) * (len(everyone) // 2 + 1) <= len(lies) * WEIGHT_ONE
 
 
-def test_nobody_has_any_mass():
+def test_all_weights_are_zero_without_any_trust():
     """AGG-W8."""
     assert compute_weights(DEFAULT, submit(0, 0), submit(0)) == (0, 0)
     assert compute_weights(DEFAULT, [], []) == ()

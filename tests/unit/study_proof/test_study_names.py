@@ -209,18 +209,22 @@ def test_commands_read_the_folder_of_a_study_with_its_withdrawals(study, say, tm
     say("model", "export", file, "--out", tmp_path / "model")
     left = sign_record(KEYS["east"], FEDERATION.id, Status(study.chain.study.proposed.id, "withdrawn", PURPOSE))
     write_study_export(OutcomeProof(decode_document(StudyProof, study.chain.proof, ""), (left,), ()), tmp_path)
+
     for path, code in ((tmp_path, 2), (file, 3)):
         facts = json.loads(say("status", path, "--json"))["study_facts"]
         assert (facts["site east"], facts["results"]) == (f"withdrew: {PURPOSE}", str(tmp_path / "results.html"))
         assert "--keep-updates" in say("verify", path, "--full", code=code)
+
     say("chain", "report", tmp_path)
     report = (tmp_path / "report/report.html").read_text()
     assert "site east: withdrew" in report
     assert "<img" not in report
+
     with viewing(file, ChainLocation(str(tmp_path)).read_annotations(study.reader)) as client:
         page = client.get("/").text
     assert (page.count("Left the study"), page.count("It missed"), page.count("<script>alert")) == (1, 0, 0)
     assert "the model of round 3 of 3" in page
+
     status = tmp_path / "statuses/east.json"
     status.write_text(status.read_text().replace("withdrawn", "finished"))
     assert "not the signed one" in say("status", tmp_path, code=2)
