@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from flobc.analysis.problem_notices import Notice
 from flobc.chain.state_replay import replay_core
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.presence import is_finished
 from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.messages import Join, Status, get_record_type
@@ -83,8 +82,6 @@ def _find_cause(params: ChainParams, entry: TrainerEntry, height: int) -> str | 
     if quiet_rounds <= 0:
         return None
 
-    if is_finished(params, entry.status):
-        return "finished"
     if entry.status is not Status.PRESENT:
         return entry.status.name.lower() if entry.status.has_left else "deadline"
 

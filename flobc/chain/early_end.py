@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flobc.protocol.consensus.presence import are_too_few_left, is_finished
+from flobc.protocol.consensus.presence import are_too_few_left
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Presence, get_record_type, read_record, verify_message
+from flobc.protocol.messages import Presence, Status, get_record_type, read_record, verify_message
 
 
 def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> bool:
@@ -30,7 +30,7 @@ def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> 
             newest[record.trainer] = record
 
     finished = sum(
-        is_finished(genesis.params, record.status) and record.height <= height
+        record.status is Status.FINISHED and record.height <= height
         for key, record in newest.items()
         if key in genesis.trainers
     )

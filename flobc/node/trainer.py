@@ -46,7 +46,7 @@ from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
 from flobc.protocol.chain_metric import NO_METRIC
 from flobc.protocol.consensus.key_rotation import get_recipients
-from flobc.protocol.consensus.presence import is_finished, may_return
+from flobc.protocol.consensus.presence import may_return
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
@@ -276,7 +276,7 @@ class TrainerNode:
     def has_finished(self) -> bool:
         """Whether the trainer's loop has ended, as this process or the chain knows (SYNC-27)."""
         entry = self._state.core.trainers.get(self._role.key)
-        return self._has_finished or (entry is not None and is_finished(self._state.params, entry.status))
+        return self._has_finished or (entry is not None and entry.status is Status.FINISHED)
 
     @property
     def has_spent_budget(self) -> bool:
@@ -329,7 +329,7 @@ class TrainerNode:
         state = self._state
         entry = state.core.trainers.get(self._role.key)
         last = self._presence
-        status = Status.BUDGET_SPENT if self.has_finished else status
+        status = Status.FINISHED if self.has_finished else status
         if entry is None or (last is not None and (last.height, last.status) == (state.height, status)):
             return
 
@@ -349,7 +349,7 @@ class TrainerNode:
         has_published = self._role.signed[0] >= state.height
         if self.has_finished:
             if not entry.status.has_left:
-                self.announce(Status.BUDGET_SPENT)
+                self.announce(Status.FINISHED)
         elif maximum is not None and max(self._role.updates, entry.updates) >= maximum:
             # A service returns when it starts, which the newest block does not show yet.
             has_returned = self._presence is not None and self._presence.status is Status.PRESENT

@@ -81,6 +81,9 @@ class Status(enum.IntEnum):
     FAILED = 4
     """Its service ended with an error, or its training gave no usable result."""
     BUDGET_SPENT = 5
+    """One more update would exceed its privacy budget (PRIV-17)."""
+    FINISHED = 6
+    """Its own training loop, such as a script, has no steps left (SYNC-27)."""
 
     @property
     def is_absent(self) -> bool:

@@ -41,11 +41,6 @@ def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
     return height >= entry.absent_height + delay_rounds
 
 
-def is_finished(params: ChainParams, status: Status) -> bool:
-    """Return whether a status says that a trainer's loop has ended. Without noise, its budget is of steps (SYNC-27)."""
-    return status is Status.BUDGET_SPENT and not params.privacy.noise
-
-
 def are_too_few_left(params: ChainParams, trainers: int, finished: int) -> bool:
     """Return whether a chain ends once this many of its trainers have finished (SYNC-27)."""
     return finished > 0 and trainers - finished < params.sync.min_updates
@@ -54,7 +49,7 @@ def are_too_few_left(params: ChainParams, trainers: int, finished: int) -> bool:
 def is_over(state: ChainState) -> bool:
     """Return whether so many trainers have finished that the open round cannot get enough updates (SYNC-27)."""
     trainers = state.core.trainers
-    finished = {key for key, entry in trainers.items() if is_finished(state.params, entry.status)}
+    finished = {key for key, entry in trainers.items() if entry.status is Status.FINISHED}
     finished -= {item.header.trainer for item in state.core.pending.values()}  # their last updates still count
 
     is_open = state.closed is None and state.scoring is None

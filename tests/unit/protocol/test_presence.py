@@ -4,8 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from flobc.analysis.absences import compute_attendance
+from flobc.chain.early_end import has_ended_early
 from flobc.protocol.blocks import Closing
-from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable
+from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_over
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.messages import Presence, Status, sign
 from flobc.protocol.roles import validator as rules
@@ -38,6 +40,22 @@ def test_a_leave_ends_the_waiting_and_a_later_update_ends_the_leave(scheme):
     assert list_awaited(chain) == [0, 1]
     chain.play_round(2, 0, 1)
     assert list_awaited(chain) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(("status", "ends_chain"), [(Status.FINISHED, True), (Status.BUDGET_SPENT, False)])
+def test_only_finished_trainers_end_a_chain(status, ends_chain):
+    """SYNC-23, SYNC-27."""
+    chain = Chain(trainers=3, params=build_params("bsp", min_updates=2))
+
+    chain.announce(2, status)
+    assert list_awaited(chain) == [0, 1]
+    assert not is_over(chain.state)
+
+    chain.announce(1, status)
+    assert is_over(chain.state) is ends_chain
+    assert has_ended_early(chain.genesis, chain.log, height=0) is ends_chain
+    attendance = compute_attendance(chain.state.params, replace(chain.state.core, height=1))
+    assert [absence.cause for absence in attendance.absences] == [status.name.lower()] * 2
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
