@@ -174,7 +174,7 @@ def _build_api_client(address: str) -> client.ApiClient:
 
     # The kubelet replaces the token before it expires, so it is read again for each request.
     _read_token(settings)
-    settings.refresh_api_key_hook = _read_token
+    settings.refresh_api_key_hook = _read_token  # type: ignore[assignment]  # the library declares only None
 
     # A Job may wait for minutes between two requests, and it could not retry one on a connection that has died.
     return client.ApiClient(settings, header_name="Connection", header_value="close")
