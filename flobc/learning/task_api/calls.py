@@ -25,9 +25,18 @@ def is_replaced(kind: type, single: str, many: str) -> bool:
     """Return whether a subclass replaces the method ``single``, but inherits ``many``.
 
     The inherited ``many`` does the same work in another way, and would ignore the replacement.
+
+    Args:
+        kind: The task's class.
+        single: The name of a basic method, such as ``train``.
+        many: The name of a method that must agree with it, such as ``train_many``.
     """
-    first = next((each for each in kind.__mro__ if single in vars(each) or many in vars(each)), kind)
-    return hasattr(kind, many) and many not in vars(first)
+    for base in kind.__mro__:
+        if many in vars(base):
+            return False
+        if single in vars(base):
+            break
+    return hasattr(kind, many)
 
 
 def has_train_many(task: Task) -> TypeGuard[BatchedTask]:
@@ -48,7 +57,18 @@ def prefers_many(task: Task, examples: Examples) -> bool:
 def train_many(
     task: Task, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
 ) -> list[TrainResult]:
-    """Train each vector on its own shard, all at once if the task can do that."""
+    """Train each vector on its own shard, all at once if the task can do that.
+
+    Args:
+        task: Any task. One without a usable ``train_many`` trains the models one by one.
+        vectors: The M models to start from, float32 of shape (D,) each.
+        shards: The examples of each model.
+        settings: How long to train, and with which optimizer. All models share them.
+        seeds: The seed of each training.
+
+    Returns:
+        The M results, in the order of ``vectors``.
+    """
     if has_train_many(task):
         return task.train_many(vectors, shards, settings, seeds)
     return [
@@ -58,14 +78,32 @@ def train_many(
 
 
 def evaluate_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-    """Score each vector on the same examples, all at once if the task can do that."""
+    """Score each vector on the same examples, all at once if the task can do that.
+
+    Args:
+        task: Any task. One without a usable ``evaluate_many`` scores the models one by one.
+        vectors: The M models, float32 of shape (D,) each.
+        examples: A validator's shard, or the test set.
+
+    Returns:
+        The M evaluations, in the order of ``vectors``.
+    """
     if has_capability(task, BatchedTask) and not is_replaced(type(task), "evaluate", "evaluate_many"):
         return task.evaluate_many(vectors, examples)
     return [task.evaluate(vector, examples) for vector in vectors]
 
 
 def judge_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-    """Score each vector with the task's ``judge_many`` if it has one, otherwise with ``evaluate_many``."""
+    """Score each vector without its running statistics, as ``--scoring alone`` does.
+
+    Args:
+        task: Any task. One that is no ``JudgingTask`` scores as in :func:`evaluate_many`.
+        vectors: The M models, float32 of shape (D,) each.
+        examples: A validator's shard.
+
+    Returns:
+        The M evaluations, in the order of ``vectors``.
+    """
     if has_capability(task, JudgingTask) and not is_replaced(type(task), "evaluate", "judge_many"):
         return task.judge_many(vectors, examples)
     return evaluate_many(task, vectors, examples)
@@ -79,22 +117,44 @@ def get_chain_metric(task: Task) -> ChainMetric | None:
 
 
 def evaluate_with_metric(task: Task, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
-    """Score a vector, and compute the chain's metric ``name`` in the same pass. It is NaN if there is none."""
+    """Score a vector, and compute the chain's metric in the same pass.
+
+    Args:
+        task: Any task. One that is no ``ChainMetricTask`` has only the accuracy.
+        vector: The model, float32 of shape (D,).
+        examples: A validator's shard, or the test set.
+        name: The metric that the genesis names.
+
+    Returns:
+        The evaluation, and the metric's value. That is NaN if the task has no such metric.
+    """
     if has_capability(task, ChainMetricTask) and not is_replaced(type(task), "evaluate", "evaluate_with_metric"):
         return task.evaluate_with_metric(vector, examples, name)
+
     evaluation = evaluate_many(task, [vector], examples)[0]
-    return evaluation, evaluation.accuracy if name == ACCURACY.name else math.nan
+    value = evaluation.accuracy if name == ACCURACY.name else math.nan
+    return evaluation, value
 
 
 def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
-    """Return the loss of ``vector`` on the test set, and the task's metrics.
+    """Measure a model for the results that people see.
 
-    By default, the only metric is the accuracy. It is missing if the task reports NaN, because it then has none.
+    Args:
+        task: Any task. One that is no ``MeasuringTask`` has at most the accuracy as a metric.
+        vector: The model, float32 of shape (D,).
+        examples: The test set, or a site's part of it.
+
+    Returns:
+        ``loss``, and then the task's metrics by name. An accuracy of NaN is left out, because the task then has none.
     """
     if has_capability(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
         return dict(task.measure(vector, examples))
+
     evaluation = task.evaluate(vector, examples)
-    return {"loss": evaluation.loss} | ({} if math.isnan(evaluation.accuracy) else {"accuracy": evaluation.accuracy})
+    results = {"loss": evaluation.loss}
+    if not math.isnan(evaluation.accuracy):
+        results["accuracy"] = evaluation.accuracy
+    return results
 
 
 def describe_missing_feedback(task: object) -> str | None:
@@ -109,7 +169,14 @@ def describe_missing_feedback(task: object) -> str | None:
 
 
 def assign_node(task: Task, role: str, index: int, launcher: str) -> None:
-    """Tell a task with processes which node this is. A site's ``launcher`` does not concern any other task."""
+    """Tell a task with processes which node this is.
+
+    Args:
+        task: Any task. Only a ``ProcessTask`` is affected.
+        role: ``trainer`` or ``validator``.
+        index: The number of the node's partition of the data, from 0.
+        launcher: The command with which the site starts the task's processes, or an empty text for plain Python.
+    """
     if has_capability(task, ProcessTask):
         task.assign_node(role, index, launcher)
 

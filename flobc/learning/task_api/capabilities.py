@@ -61,11 +61,18 @@ class SuggestingTask(Protocol):
     """A task that knows which settings of a chain suit it."""
 
     def suggest_settings(self, trainers: int) -> Suggestions:
-        """Return the settings for a chain with this many trainers. No data has been loaded yet."""
+        """Return the settings that suit this task. No data has been loaded yet.
+
+        Args:
+            trainers: How many trainers the chain will have.
+        """
 
 
 class LoopDeclaringTask(Protocol):
-    """A task that says whether it trains with the optimizer of its ``TrainSettings``. The default codec follows."""
+    """A task that says whether it trains with the optimizer of its ``TrainSettings``.
+
+    The choice of the default codec depends on this.
+    """
 
     @property
     def has_own_loop(self) -> bool:
@@ -76,17 +83,28 @@ class DataDependentTask(Protocol):
     """A task whose model can only be described with examples."""
 
     def describe_with(self, source: DataSource) -> None:
-        """Set the data source. This is called before ``model_info``, which may need some examples."""
+        """Set the data source. This is called before ``model_info``, which may need some examples.
+
+        Args:
+            source: Where the task finds these examples.
+        """
 
 
 class PartitionedTask(Protocol):
     """A task whose data is already divided, so FLoBC must not divide it."""
 
     def load_partitions(self, source: DataSource, partitions: int) -> Splits:
-        """Return one example per partition in ``train`` and ``validation``; ``test`` may have any examples.
+        """Return the data with one example for each partition.
 
         Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn. An update's
         weight follows the number of examples in its ``TrainResult``.
+
+        Args:
+            source: Where the data is.
+            partitions: How many partitions the chain asks for, usually one for each trainer.
+
+        Returns:
+            One example per partition in ``train`` and in ``validation``. ``test`` may have any examples.
         """
 
 
@@ -97,7 +115,13 @@ class ProcessTask(Protocol):
     """
 
     def assign_node(self, role: str, index: int, launcher: str) -> None:
-        """Say which ``trainer`` or ``validator`` a service is, and with which command its site starts processes."""
+        """Say that this process is a service, which runs only one node.
+
+        Args:
+            role: ``trainer`` or ``validator``.
+            index: The number of the node's partition of the data, from 0.
+            launcher: The command with which its site starts processes, or an empty text for plain Python.
+        """
 
     def assign_all_nodes(self) -> None:
         """Say that this process runs all nodes. Otherwise ``initial_vector`` must not depend on a site's data."""
@@ -106,10 +130,18 @@ class ProcessTask(Protocol):
         """Return the number of training examples of the assigned node's site."""
 
     def has_finished(self, shard: Examples) -> bool:
-        """Return whether a trainer's loop has ended. Its ``train`` then raises NotFoundError. This must not wait."""
+        """Return whether a trainer's loop has ended. Its ``train`` then raises NotFoundError. This must not wait.
+
+        Args:
+            shard: The trainer's example from ``load_partitions``.
+        """
 
     def finish(self, vector: Vector) -> None:
-        """Give the chain's last model, of shape (D,), to the trainers' processes, and let them end."""
+        """Give the chain's last model to the trainers' processes, and let them end.
+
+        Args:
+            vector: That model, float32 of shape (D,).
+        """
 
     def list_stopped(self) -> Sequence[str]:
         """Return a sentence for each process that has lately stopped or is silent. This must not wait for any."""
@@ -133,7 +165,11 @@ class ExplainedTask(Protocol):
         """How the inputs and outputs of the model are encoded, as JSON data. An exported model includes it."""
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
-        """Use an earlier result of ``get_encoding``, instead of deriving one from the data. Call this first."""
+        """Use a known encoding, instead of deriving one from the data. Call this before any other method.
+
+        Args:
+            encoding: An earlier result of ``get_encoding``.
+        """
 
 
 class BatchedTask(Protocol):
@@ -143,15 +179,37 @@ class BatchedTask(Protocol):
     """
 
     def prefers_many(self, examples: Examples) -> bool:
-        """Return whether it is faster to compute several models at once than one by one, for examples like these."""
+        """Return whether it is faster to compute several models at once than one by one.
+
+        Args:
+            examples: A shard like those that the models will train on.
+        """
 
     def train_many(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
     ) -> list[TrainResult]:
-        """Train each vector on its own shard, with its own seed."""
+        """Train each vector on its own shard.
+
+        Args:
+            vectors: The M models to start from, float32 of shape (D,) each.
+            shards: The examples of each model.
+            settings: How long to train, and with which optimizer. All models share them.
+            seeds: The seed of each training.
+
+        Returns:
+            The M results, in the order of ``vectors``.
+        """
 
     def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-        """Score each vector on the same examples."""
+        """Score each vector on the same examples.
+
+        Args:
+            vectors: The M models, float32 of shape (D,) each.
+            examples: A validator's shard, or the test set.
+
+        Returns:
+            The M evaluations, in the order of ``vectors``.
+        """
 
 
 class SerialTask(Protocol):
@@ -169,12 +227,23 @@ class GradientTask(Protocol):
     """A task that can train with differential privacy."""
 
     def require_gradients(self) -> None:
-        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
+        """Check that the gradient of each example can be computed by itself.
+
+        Raises:
+            UsageError: It cannot, for example because the loss compares the examples of a batch.
+        """
 
     def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
-        """Yield the gradient of each example's loss, in parts of one or more examples.
+        """Compute the gradient of each example's loss.
 
-        A gradient must depend on no other example, and gradients of equal examples must be equal. **Shapes**: (N, D).
+        A gradient must depend on no other example, and gradients of equal examples must be equal.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: The examples of one private step.
+
+        Yields:
+            The gradients of the next N examples, float32 of shape (N, D). The task chooses N, which is at least 1.
         """
 
 
@@ -188,7 +257,18 @@ class StatefulTask(Protocol):
     def train_with_state(
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
-        """Train like ``train``, and also return the new state. At first, ``state`` is empty."""
+        """Train like ``train``, with the trainer's own state.
+
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The trainer's shard.
+            settings: How long to train, and with which optimizer.
+            seed: The source of all random numbers, as for ``train``.
+            state: What the trainer's previous training returned. It is empty in the first one.
+
+        Returns:
+            The result of the training, and the new state in any format.
+        """
 
 
 class RoundTestingTask(Protocol):
@@ -197,7 +277,17 @@ class RoundTestingTask(Protocol):
     def measure_round(
         self, vector: Vector, examples: Examples, height: int, states: Sequence[bytes]
     ) -> dict[str, float]:
-        """Return the same as ``measure``. ``states`` has each trainer's state after the round, by its number."""
+        """Measure the model of one round.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: The test set.
+            height: The height of the model's block.
+            states: Each trainer's state after the round, in the order of the trainers.
+
+        Returns:
+            ``loss`` and the metrics by name, as ``measure`` does.
+        """
 
 
 class FeedbackTask(Protocol):
@@ -212,7 +302,16 @@ class FeedbackTask(Protocol):
         """Return what uses the results, for messages to people, or None if the task needs no results."""
 
     def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
-        """Evaluate the model of the round after those in ``feedback``, with each trainer's state. **Shapes**: (D,)."""
+        """Evaluate the model of the round after those in ``feedback``.
+
+        Args:
+            vector: That model, float32 of shape (D,).
+            feedback: The results of the earlier rounds.
+            states: Each trainer's state after the round, in the order of the trainers.
+
+        Returns:
+            The results of this round, in any format.
+        """
 
     def train_with_feedback(
         self,
@@ -224,7 +323,19 @@ class FeedbackTask(Protocol):
         *,
         feedback: Sequence[bytes],
     ) -> tuple[TrainResult, bytes]:
-        """Train like ``train_with_state``, with the results of the earlier rounds."""
+        """Train like ``train_with_state``, with the results of the earlier rounds.
+
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The trainer's shard.
+            settings: How long to train, and with which optimizer.
+            seed: The source of all random numbers, as for ``train``.
+            state: What the trainer's previous training returned. It is empty in the first one.
+            feedback: What ``compute_feedback`` returned for the rounds 1, 2 and so on.
+
+        Returns:
+            The result of the training, and the new state.
+        """
 
 
 class JudgingTask(Protocol):
@@ -235,26 +346,51 @@ class JudgingTask(Protocol):
     """
 
     def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-        """Score each vector by its learnt parameters, independently of its running statistics."""
+        """Score each vector by its learnt parameters, independently of its running statistics.
+
+        Args:
+            vectors: The M models, float32 of shape (D,) each.
+            examples: A validator's shard.
+
+        Returns:
+            The M evaluations, in the order of ``vectors``.
+        """
 
 
 class MeasuringTask(Protocol):
     """A task with its own metrics on the test set. They do not affect the chain."""
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
-        """Return ``loss`` and the metrics by name, the most important metric first."""
+        """Measure a model for the results that people see.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: The test set, or a site's part of it.
+
+        Returns:
+            ``loss`` and the metrics by name, the most important metric first.
+        """
 
 
 class ChainMetricTask(Protocol):
     """A task that chooses the metric which blocks state. For other tasks, it is the accuracy of ``evaluate``."""
 
     def get_chain_metric(self) -> ChainMetric | None:
-        """Return the metric for a new genesis, or None if there is only the loss. Its maker may have no data."""
+        """Return the metric for a new genesis, or None if there is only the loss. The caller may have no data."""
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
-        """Return the result of ``evaluate``, and the metric that the genesis names. **Shapes**: ``vector`` (D,).
+        """Score a model, and compute the chain's metric in the same pass.
 
-        The metric is NaN if the examples do not define it. After a UsageError, a validator reports only the loss.
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: A validator's shard, or the test set.
+            name: The metric that the genesis names.
+
+        Returns:
+            The result of ``evaluate``, and the metric's value. That is NaN if the examples do not define it.
+
+        Raises:
+            UsageError: The metric does not fit the task. The validator then reports only the loss.
         """
 
 
@@ -283,16 +419,30 @@ class PredictingTask(Protocol):
     """A task whose results page has discrimination and calibration. For other tasks, it has only their own metric."""
 
     def predict_outcomes(self, vector: Vector, examples: Examples) -> Outcomes | None:
-        """Return the predictions in the order of the examples, or None unless each has exactly one known outcome."""
+        """Predict each example's outcome.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: The N examples on which a site measures its results.
+
+        Returns:
+            The predictions in the order of the examples, or None unless each has exactly one known outcome.
+        """
 
 
 class SegmentingTask(Protocol):
     """A task whose predicted masks a report can show."""
 
     def segment(self, vector: Vector, examples: Examples) -> npt.NDArray[np.uint8] | None:
-        """Return the first example's grey image, true mask and predicted mask, or None if the model predicts no masks.
+        """Predict the mask of one example.
 
-        Masks hold class numbers, with 0 for the background. **Shapes**: ``vector`` (D,); returns (3, H, W).
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: Test examples, of which only the first is used.
+
+        Returns:
+            Its grey image, true mask and predicted mask, of shape (3, H, W), or None if the model predicts no masks.
+            Masks hold class numbers, with 0 for the background.
         """
 
 
@@ -300,9 +450,15 @@ class AdvisingTask(Protocol):
     """A task that notices when a trained model is of little use, whatever its metrics say."""
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
-        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
+        """Look for problems of a trained model.
 
-        ``is_private``: whether the model was trained with differential privacy.
+        Args:
+            vector: The model, float32 of shape (D,).
+            test: The test set.
+            is_private: Whether the model was trained with differential privacy.
+
+        Returns:
+            A warning for each problem, which also says what to try.
         """
 
 
@@ -310,10 +466,10 @@ class AdvisingTask(Protocol):
 class Trigger:
     """A mark with which a backdoor may make a classifier choose a certain class (`flobc docs backdoors`).
 
-    **Source**: BadNets, Gu, Dolan-Gavitt and Garg (arXiv 1708.06733).
+    The attack is that of BadNets (Gu, Dolan-Gavitt and Garg, arXiv 1708.06733).
 
     Args:
-        name: A short name for messages. Each trigger needs another one.
+        name: A short name for messages. It must be unique among the task's triggers.
         mark: Gets a copy of some examples' features, of shape (N, ...), and returns them with the mark.
         target: The number of the class that the backdoor would choose.
 
@@ -336,24 +492,48 @@ class TriggerTask(Protocol):
     def load_triggers(self, source: DataSource) -> Sequence[Trigger]:
         """Return the triggers that this validator knows, or none.
 
-        All members have the task's code. To keep a trigger private, read it from a file in ``source.directory``.
+        Args:
+            source: Where the validator's data is. All members have the task's code, so to keep a trigger private, read
+                it from a file in ``source.directory``.
         """
 
 
 class ExportableTask(Protocol):
-    """A task that can restore its model as an object of the model's library, and export it.
-
-    ``model`` describes the chain's model. All methods raise UsageError if this task's model has other tensors.
-    """
+    """A task that can restore its model as an object of the model's library, and export it."""
 
     def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
-        """Return the library's own object, such as a ``torch.nn.Module``, ready to predict."""
+        """Return a chain's model as the library's own object, such as a ``torch.nn.Module``, ready to predict.
+
+        Args:
+            vector: The model's values, float32 of shape (D,).
+            model: The model's tensors, as the genesis lists them.
+
+        Raises:
+            UsageError: This task's model has other tensors.
+        """
 
     def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
-        """Return a safetensors file with all tensors, which the model's library can load."""
+        """Return a chain's model as a safetensors file with all tensors, which the model's library can load.
+
+        Args:
+            vector: The model's values, float32 of shape (D,).
+            model: The model's tensors, as the genesis lists them.
+
+        Raises:
+            UsageError: This task's model has other tensors.
+        """
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write a folder that the model's library can load."""
+        """Write a chain's model as a folder that the model's library can load.
+
+        Args:
+            vector: The model's values, float32 of shape (D,).
+            model: The model's tensors, as the genesis lists them.
+            directory: An existing folder, which gets the files.
+
+        Raises:
+            UsageError: This task's model has other tensors.
+        """
 
 
 REHEARSAL_MOVE = 0.05
@@ -364,9 +544,14 @@ class RehearsingTask(Protocol):
     """A task that tries its export before a chain is created, and before a site consents to a study."""
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
-        """Check that a trained model could be exported and loaded with the same outputs. **Raises** UsageError.
+        """Check that a trained model could be exported and loaded with the same outputs.
 
-        ``build_task`` can be pickled, and imports the task in another process. It is None for a task without a file.
+        Args:
+            model: The model's tensors, as the genesis lists them.
+            build_task: Imports the task in another process, and can be pickled. It is None for a task without a file.
+
+        Raises:
+            UsageError: The export would fail, or load as another model.
         """
 
 
@@ -383,13 +568,17 @@ Capability = TypeVar("Capability")
 def has_capability(task: object, kind: type[Capability]) -> TypeIs[Capability]:
     """Return whether ``task`` has all members of the Protocol ``kind``.
 
-    **Raises** UsageError if it has only some of them.
+    Raises:
+        UsageError: It has only some of them.
     """
     members = CAPABILITIES[kind]
     # The class is asked first, because asking the object would compute its properties.
     missing = [name for name in members if not (hasattr(type(task), name) or hasattr(task, name))]
-    if len(missing) in (0, len(members)):
-        return not missing
+    if not missing:
+        return True
+    if len(missing) == len(members):
+        return False
+
     present = " and ".join(name for name in members if name not in missing)
     raise UsageError(
         f"The task {getattr(task, 'name', '')} has {present}, but lacks {' and '.join(missing)}; give it all members "
@@ -398,7 +587,11 @@ def has_capability(task: object, kind: type[Capability]) -> TypeIs[Capability]:
 
 
 def validate_capabilities(task: object) -> None:
-    """Check that a task has each capability completely or not at all. **Raises** UsageError."""
+    """Check that a task has each capability completely or not at all.
+
+    Raises:
+        UsageError: It has only a part of one, or computes feedback without keeping a state.
+    """
     found = [kind for kind in CAPABILITIES if has_capability(task, kind)]
     if FeedbackTask in found and StatefulTask not in found:
         raise UsageError(f"The task {getattr(task, 'name', '')} computes feedback, but lacks train_with_state; add it.")

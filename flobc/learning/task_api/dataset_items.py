@@ -31,33 +31,50 @@ class Loader(Protocol):
 
 def is_dataset(given: Any) -> bool:
     """Return whether an object gives its items by their numbers. A tuple or an array more likely holds columns."""
-    kinds = {kind.__name__ for kind in type(given).__mro__}
-    is_other = isinstance(given, Mapping | tuple | str) or hasattr(given, "__array__") or "IterableDataset" in kinds
-    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not is_other
+    if isinstance(given, Mapping | tuple | str) or hasattr(given, "__array__"):
+        return False
+    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not _inherits(given, "IterableDataset")
+
+
+def _inherits(value: object, class_name: str) -> bool:
+    """Return whether an object is an instance of a class with this name, without importing the class's library."""
+    return any(kind.__name__ == class_name for kind in type(value).__mro__)
 
 
 def validate_complete(dataset: Any) -> None:
-    """Check that a dataset does not wait for the loop to exchange its items. **Raises** DataError."""
-    kinds = {kind.__name__ for kind in type(dataset).__mro__}
-    if "SmartCacheDataset" in kinds and len(dataset) < len(dataset.data):
+    """Check that a dataset, and each one inside it, does not wait for the loop to exchange its items.
+
+    Raises:
+        DataError: It is a MONAI ``SmartCacheDataset`` that shows only a part of its examples.
+    """
+    if _inherits(dataset, "SmartCacheDataset") and len(dataset) < len(dataset.data):
         raise DataError(
             f"The SmartCacheDataset shows only the {len(dataset)} cached of its {len(dataset.data)} examples, and "
             "trainers keep fixed shards; use a CacheDataset with the same cache_num, or a PersistentDataset."
         )
     if hasattr(type(dataset), "set_epoch"):
         logger.warning("FLoBC does not call set_epoch of %s; use random transforms instead.", type(dataset).__name__)
-    for part in [dataset.dataset] if "Subset" in kinds else dataset.datasets if "ConcatDataset" in kinds else ():
-        validate_complete(part)
+
+    if _inherits(dataset, "Subset"):
+        validate_complete(dataset.dataset)
+    elif _inherits(dataset, "ConcatDataset"):
+        for part in dataset.datasets:
+            validate_complete(part)
 
 
 def list_sampled(loader: Any) -> Sequence[int]:
-    """Return the indices that a ``DataLoader`` reads. **Raises** DataError for a sampler of an unknown kind."""
+    """Return the indices that a ``DataLoader`` reads.
+
+    Raises:
+        DataError: Its sampler does more than choose a subset, shuffle or weight the examples.
+    """
     sampler = loader.sampler if loader.batch_size else loader.batch_sampler
     name = type(sampler).__name__
     if name == "SubsetRandomSampler":
         return list(map(int, sampler.indices))
     if name == "WeightedRandomSampler" and sampler.replacement and len(sampler.weights) == len(loader.dataset):
         return range(len(loader.dataset))
+
     is_plain = name == "SequentialSampler" or (name == "RandomSampler" and not sampler.replacement)
     if not is_plain or len(sampler) != len(loader.dataset):
         raise DataError(
@@ -68,7 +85,11 @@ def list_sampled(loader: Any) -> Sequence[int]:
 
 
 def read_item(dataset: Any, index: int) -> Any:
-    """Return one item. **Raises** DataError, which names the example."""
+    """Return one item of a dataset.
+
+    Raises:
+        DataError: The dataset fails to read it. The message names the example.
+    """
     try:
         return dataset[index]
     except Exception as error:  # the user's own dataset may raise anything
@@ -95,39 +116,64 @@ def locate_item(dataset: Any, index: int) -> tuple[Any, int]:
 def describe_item(dataset: Any, index: int) -> str:
     """Return an example's number as ``locate_item`` finds it, and its files if known."""
     dataset, index = locate_item(dataset, index)
+    example = f"example {index} of {type(dataset).__name__}"
     files = " and ".join(_iterate_files(dataset, index))
-    return f"example {index} of {type(dataset).__name__}{files and f', from {files}'}"
+    return f"{example}, from {files}" if files else example
 
 
 def _iterate_files(dataset: Any, index: int) -> Iterator[str]:
-    entries = getattr(dataset, "samples", getattr(dataset, "data", None))  # of torchvision and of MONAI
-    if isinstance(entries, list) and len(entries) == len(dataset):
-        entry = entries[index]
-        for value in entry.values() if isinstance(entry, Mapping) else entry if isinstance(entry, tuple) else [entry]:
-            # Other texts may be private, and must not reach a log.
-            if isinstance(value, os.PathLike) or (isinstance(value, str) and os.path.exists(value)):
-                yield str(value)
+    """Yield the paths in an example's entry of torchvision's list ``samples``, or of MONAI's ``data``."""
+    entries = getattr(dataset, "samples", getattr(dataset, "data", None))
+    if not isinstance(entries, list) or len(entries) != len(dataset):
+        return
+
+    entry = entries[index]
+    if isinstance(entry, Mapping):
+        values = list(entry.values())
+    elif isinstance(entry, tuple):
+        values = list(entry)
+    else:
+        values = [entry]
+
+    for value in values:
+        # Other texts may be private, and must not reach a log.
+        if isinstance(value, os.PathLike) or (isinstance(value, str) and os.path.exists(value)):
+            yield str(value)
 
 
 def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str | int] = ()) -> tuple[Any, Any]:
-    """Return the inputs and the label of an item or a batch. Several inputs are a dictionary or a tuple.
+    """Separate the inputs of an item from its label.
 
-    ``label`` and ``inputs`` are those of :class:`~flobc.learning.task_api.task.DatasetExamples`. **Raises** DataError.
+    Args:
+        item: An item of a dataset, or a collated batch: a tuple, a dictionary, or an object such as a graph.
+        label: The label's name or place. The default is that of ``DatasetExamples``.
+        inputs: The names or places of the inputs. The default is all others, except texts and metadata.
+
+    Returns:
+        The inputs and the label. Several inputs are a dictionary or a tuple.
+
+    Raises:
+        DataError: The item lacks the label or an input.
     """
     if isinstance(item, Mapping):
         usual = "labels" if "labels" in item else "label"
         return _split_entries(item, usual if label is None else label, inputs)
+
     is_tuple = isinstance(item, tuple | list)
     if is_tuple and isinstance(label, int):
-        return _split_entries(dict(enumerate(item)), label + len(item) if label < 0 else label, inputs)
+        place = label + len(item) if label < 0 else label
+        return _split_entries(dict(enumerate(item)), place, inputs)
     if is_tuple and len(item) == 2:
         return item[0], item[1]
-    if (target := getattr(item, str(label or "y"), None)) is not None:
+
+    target = getattr(item, str(label or "y"), None)
+    if target is not None:
         return item, target
+
+    length = f" of {len(item)}" if is_tuple else ""
     raise DataError(
         f"Each item of the dataset should be a pair of input and label, or a dictionary, not a {type(item).__name__}"
-        f"{f' of {len(item)}' if is_tuple else ''}; convert the items, or say where the label is with "
-        "DatasetExamples(dataset, label=...)."
+        f"{length}; convert the items, or say where the label is with DatasetExamples(dataset, label=...)."
     )
 
 
@@ -139,10 +185,13 @@ def _split_entries(item: Mapping[Any, Any], label: str | int, inputs: Sequence[s
             f"The dataset's items need the label {label!r} and {wanted}, but have the names "
             f"{', '.join(map(str, item))}; name the label with label=... in DatasetExamples or collect_examples."
         )
+
     chosen = {name: item[name] for name in names}
     if len(chosen) == 1:
         return item[names[0]], item[label]
-    return tuple(chosen.values()) if isinstance(label, int) else chosen, item[label]
+    if isinstance(label, int):  # the item was a tuple
+        return tuple(chosen.values()), item[label]
+    return chosen, item[label]
 
 
 def _is_metadata(name: object, value: Any) -> bool:

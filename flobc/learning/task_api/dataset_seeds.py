@@ -80,11 +80,15 @@ def describe_state(generator: Any) -> str:
 def seed_own_generators(owners: Iterable[Any], set_seed: Callable[[Any, str], None]) -> None:
     """Seed the generators of datasets and functions, of the datasets that they wrap, and of their transforms.
 
-    ``set_seed`` gets each generator with a label. Generators that began with equal states get the same label, so that
-    the transforms of an image and of its mask still move in the same way. Seed Python's default generator first.
+    Seed Python's default generator first, because transforms with a method for seeding get their seeds from it.
+
+    Args:
+        owners: Datasets, and functions such as a ``collate_fn``.
+        set_seed: Gets each generator with a label. Generators that began with equal states get the same label, so that
+            the transforms of an image and of its mask still move in the same way.
     """
     owners = tuple(owners)
-    equal = _find_equal(owners)
+    common_labels = _find_equal(owners)
     kinds = _list_generator_kinds()
     seen: set[int] = set()
 
@@ -95,20 +99,24 @@ def seed_own_generators(owners: Iterable[Any], set_seed: Callable[[Any, str], No
         if isinstance(owner, kinds):
             set_seed(owner, str(len(seen)))
             return
+
         # The methods of Albumentations and of MONAI, which also seed the transforms inside.
         method = getattr(type(owner), "set_random_seed", getattr(type(owner), "set_random_state", None))
         if method is not None:
             method(owner, random.getrandbits(32))
             if callable(owner):
                 return
+
         for _, part in _iterate_parts(owner):
             visit(part)
 
     for each in owners:
         visit(each)
-    for path, generator in _list_generators(owners).items() if equal else ():
-        if path in equal:
-            set_seed(generator, equal[path])
+
+    if common_labels:
+        for path, generator in _list_generators(owners).items():
+            if path in common_labels:
+                set_seed(generator, common_labels[path])
 
 
 def _find_equal(owners: Sequence[Any]) -> dict[str, str]:
@@ -116,15 +124,21 @@ def _find_equal(owners: Sequence[Any]) -> dict[str, str]:
     key = tuple(id(owner) if hasattr(owner, "__dict__") else 0 for owner in owners)
     if key in _equal_generators:
         return _equal_generators[key]
-    groups: dict[str, list[str]] = {}
+
+    paths_by_state: dict[str, list[str]] = {}
     for path, generator in _list_generators(owners).items():
-        groups.setdefault(describe_state(generator), []).append(path)
-    equal = {path: paths[0] for paths in groups.values() if len(paths) > 1 for path in paths}
+        paths_by_state.setdefault(describe_state(generator), []).append(path)
+    labels: dict[str, str] = {}
+    for paths in paths_by_state.values():
+        if len(paths) > 1:
+            labels |= dict.fromkeys(paths, paths[0])
+
+    # The entry goes with its first owner that is freed, because a new object may get the same id.
     for owner in owners:
         with suppress(TypeError):  # a list allows no weak reference, and has no attributes either
             weakref.finalize(owner, _equal_generators.pop, key, None)
-            _equal_generators[key] = equal
-    return equal
+            _equal_generators[key] = labels
+    return labels
 
 
 def _list_generators(owners: Sequence[Any]) -> dict[str, Any]:
@@ -135,23 +149,28 @@ def _list_generators(owners: Sequence[Any]) -> dict[str, Any]:
     waiting = [(str(index), owner) for index, owner in enumerate(owners)]
     while waiting:
         path, owner = waiting.pop()
-        if id(owner) not in seen:
-            seen.add(id(owner))
-            if isinstance(owner, kinds):
-                found[path] = owner
-            waiting += [(f"{path}.{name}", part) for name, part in _iterate_parts(owner)]
+        if id(owner) in seen:
+            continue
+        seen.add(id(owner))
+
+        if isinstance(owner, kinds):
+            found[path] = owner
+        waiting += [(f"{path}.{name}", part) for name, part in _iterate_parts(owner)]
     return found
 
 
 def _list_generator_kinds() -> tuple[type, ...]:
+    kinds = (random.Random, np.random.RandomState, np.random.Generator)
     torch = sys.modules.get("torch")
-    return (random.Random, np.random.RandomState, np.random.Generator, *([torch.Generator] if torch else []))
+    return (*kinds, torch.Generator) if torch else kinds
 
 
 def _iterate_parts(owner: Any) -> Iterator[tuple[str, Any]]:
     """Yield the attributes that are generators, datasets or transforms, with their names."""
-    torch = sys.modules.get("torch")
-    kinds = (*_list_generator_kinds(), *([torch.utils.data.Dataset] if torch else []))
+    kinds = _list_generator_kinds()
+    if torch := sys.modules.get("torch"):
+        kinds += (torch.utils.data.Dataset,)
+
     for name, value in getattr(owner, "__dict__", {}).items():
         parts = value if name in ("datasets", "transforms") and isinstance(value, list | tuple) else [value]
         for index, part in enumerate(parts):

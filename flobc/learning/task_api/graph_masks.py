@@ -14,26 +14,40 @@ MASKS = {"train": "train_mask", "validation": "val_mask", "test": "test_mask"}
 
 
 def find_mask(graph: Any, labels: Any, part: str) -> npt.NDArray[np.bool_] | None:
-    """Return which of a graph's ``labels`` belong to a part of ``Splits``, or None if no masks divide them.
+    """Find out which of a graph's nodes belong to a part of ``Splits``.
 
-    A part without its mask gets the nodes that are in no other. **Shapes**: labels (N, ...), the result (N,); both
-    begin with (B, N) if a batch stacks graphs that are dictionaries.
-    **Raises** DataError for a mask of another form.
+    Args:
+        graph: A model's inputs, of any structure.
+        labels: The labels of all nodes, (N, ...). They are (B, N, ...) if a batch stacks graphs that are dictionaries.
+        part: ``train``, ``validation`` or ``test``. A part without its mask gets the nodes that are in no other.
+
+    Returns:
+        A mask of shape (N,) or (B, N), or None if no masks divide the labels.
+
+    Raises:
+        DataError: A mask has another form, or two different masks of one name fit the labels.
     """
     masks: dict[str, Any] = {}
     shape = tuple(getattr(labels, "shape", ()))
     for name, mask in _iterate_masks(graph):
         is_stacked = isinstance(graph, Mapping | tuple | list) and mask.shape == shape[:2]
-        if not (mask.ndim == 1 or is_stacked) or mask.dtype not in (np.bool_, np.uint8) or not hasattr(labels, "shape"):
+        has_one_per_row = mask.ndim == 1 or is_stacked
+        if not has_one_per_row or mask.dtype not in (np.bool_, np.uint8) or not hasattr(labels, "shape"):
             raise DataError(
                 f"A graph's {name} is {mask.dtype} of shape {mask.shape}, but needs one bool for each row of a tensor "
                 "of labels; choose one column of several splits, and convert indices with index_to_mask."
             )
-        if mask.shape == shape[: mask.ndim] and not np.array_equal(masks.setdefault(name, mask.astype(bool)), mask > 0):
+
+        if mask.shape != shape[: mask.ndim]:
+            continue
+        first = masks.setdefault(name, mask.astype(bool))
+        if not np.array_equal(first, mask > 0):
             raise DataError(f"A graph has several {name} that fit its labels; keep only that of the labelled nodes.")
+
     if not masks:  # the labels may be those of whole graphs
         return None
-    return np.asarray(masks.get(MASKS[part], ~np.any([*masks.values()], axis=0)))
+    in_no_mask = ~np.any(list(masks.values()), axis=0)
+    return np.asarray(masks.get(MASKS[part], in_no_mask))
 
 
 def _iterate_masks(value: Any, name: object = None) -> Iterator[tuple[str, npt.NDArray[Any]]]:
@@ -50,7 +64,6 @@ def _iterate_masks(value: Any, name: object = None) -> Iterator[tuple[str, npt.N
     elif hasattr(value, "node_stores"):  # Data and HeteroData
         yield from _iterate_masks(value.node_stores)
     elif value is not None and not isinstance(value, int | float | str):
-        for key in MASKS.values():  # DGL has ndata
-            yield from _iterate_masks(
-                value.ndata.get(key) if hasattr(value, "ndata") else getattr(value, key, None), key
-            )
+        for key in MASKS.values():
+            mask = value.ndata.get(key) if hasattr(value, "ndata") else getattr(value, key, None)  # DGL has ndata
+            yield from _iterate_masks(mask, key)

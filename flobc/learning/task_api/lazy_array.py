@@ -18,8 +18,8 @@ class LazyArray:
     all rows, and raises the errors of ``read``. It has no other methods of an array.
 
     Args:
-        sources: Where each row is, as an array of any objects. **Shapes**: (N,).
-        checksums: Bytes that change if a row changes. **Shapes**: (N, any length).
+        sources: Where each row is, as an array of any objects, of shape (N,).
+        checksums: Bytes that change if a row changes, of shape (N, any length).
         read: Returns the row of one source. Several threads may call it at once.
         row_shape: The shape of each row.
 
@@ -42,8 +42,10 @@ class LazyArray:
 
     def join(self, others: Sequence[LazyArray]) -> LazyArray:
         """Return these rows and then those of ``others``, which must come from the same array."""
-        sources = np.concatenate([part.sources for part in (self, *others)])
-        return replace(self, sources=sources, checksums=np.concatenate([part.checksums for part in (self, *others)]))
+        parts = [self, *others]
+        sources = np.concatenate([part.sources for part in parts])
+        checksums = np.concatenate([part.checksums for part in parts])
+        return replace(self, sources=sources, checksums=checksums)
 
     def __len__(self) -> int:
         return len(self.sources)

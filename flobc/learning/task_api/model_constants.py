@@ -34,6 +34,7 @@ def digest_numbers(values: Any) -> bytes:
     array = np.asarray(values)
     if array.dtype.kind != "f":
         return digest_text(f"{array.shape} {hashlib.sha256(array.astype('<i8').tobytes()).hexdigest()}")
+
     # Only two sums are rounded, because among many numbers one always lies at the edge between two rounded values.
     # The logarithmic scale keeps a large number from hiding the others, and the factors show their order.
     terms = np.arcsinh(np.nan_to_num(array.ravel().astype(float), posinf=1, neginf=-1))
@@ -62,12 +63,23 @@ def list_model_constants(model: ModelSpec) -> dict[str, bytes]:
 def describe_disagreement(
     party: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes], *, is_script: bool
 ) -> str | None:
-    """Return what a party has other than agreed, with the cure, or None. It may lack a class, but not add one."""
+    """Compare a party's constants with the chain's. The party may lack a class, but not add one.
+
+    Args:
+        party: How the message names the party.
+        own: The digest of each of its constants, by name.
+        agreed: The same for the chain's model.
+        is_script: Whether the task is a script, which has other ways to share constants.
+
+    Returns:
+        A sentence that says what differs and how to fix it, or None if nothing does.
+    """
     has_classes = any(name.startswith(_CLASS) for name in agreed)
     compared = (name for name in own if name in agreed or (has_classes and name.startswith(_CLASS)))
     names = [name for name in compared if own[name] != agreed.get(name) and name != LOOP_LENGTH]
     if not names:
         return None
+
     if names[0].startswith(_CLASS):
         return (
             f"{party} numbers its classes (class_to_idx) differently from the chain, first the {names[0]}; add "
@@ -75,17 +87,27 @@ def describe_disagreement(
         )
     if names[0] == VOCABULARY:
         return f"{party} has another {VOCABULARY} than the chain's model; load the same tokenizer at all sites."
-    cure = "build the model with the same constants at all sites"
+
+    advice = "build the model with the same constants at all sites"
     if is_script:
-        cure = (
+        advice = (
             'take statistics from mean, std = flobc.common_statistics("NAME", values), draw random constants with a '
             "fixed seed, and keep a site's own values outside the model (`flobc docs scripts sites-must-agree`)"
         )
-    return f"{party} has other values in {', '.join(names[:4])} than the chain's model; {cure}."
+    return f"{party} has other values in {', '.join(names[:4])} than the chain's model; {advice}."
 
 
 def describe_other_clock(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:
-    """Return a warning if a script's loop or epoch has another number of steps than for the chain's maker, or None."""
+    """Compare the number of steps in a script's loop or epoch with that at the site which created the chain.
+
+    Args:
+        script: The script's name, for the message.
+        own: The digest of each constant at this site, by name.
+        agreed: The same for the chain's model.
+
+    Returns:
+        A warning if both numbers are known and differ, otherwise None.
+    """
     if LOOP_LENGTH not in own.keys() & agreed.keys() or own[LOOP_LENGTH] == agreed[LOOP_LENGTH]:
         return None
     return (

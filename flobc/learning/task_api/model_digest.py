@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 def compute_model_digest(model: NDArray[np.float32], chunk_size: int) -> bytes:
     """Return the model's Merkle root over its chunks as little-endian float32 bytes (AGG).
 
-    **Shapes**: model (D,), float32.
+    Args:
+        model: A float32 vector of shape (D,).
+        chunk_size: The number of coordinates in a chunk.
     """
     return compute_encoded_digest(model.astype("<f4", order="C", copy=False).data.cast("B"), chunk_size)
 

@@ -30,22 +30,36 @@ def list_model_files(model: ModelSpec) -> dict[str, bytes]:
 
 
 def compute_file_digest(path: Path) -> bytes:
-    """Return the SHA-256 of a file, or of a configuration's canonical form. **Raises** DataError, OSError."""
+    """Return the SHA-256 of a file, or of a configuration's canonical form.
+
+    Raises:
+        DataError: A configuration is not a JSON object.
+        OSError: The file cannot be read.
+    """
     if not path.name.endswith("config.json"):
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").digest()
-    ignored = _ABOUT_ORIGIN if path.name == ADAPTER_CONFIG else (*_ABOUT_ORIGIN, "revision")  # peft loads this commit
+
+    # An adapter's revision counts, because peft loads the base at this commit.
+    ignored = _ABOUT_ORIGIN if path.name == ADAPTER_CONFIG else (*_ABOUT_ORIGIN, "revision")
     try:
         fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in ignored}
     except (ValueError, AttributeError, RecursionError) as error:
         raise DataError(f"{path.name} is damaged ({error})") from error
     if PureWindowsPath(str(fields.get(_BASE))).anchor:  # each party has its base in another folder
         fields[_BASE] = "/"
-    return hashlib.sha256(json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()).digest()
+
+    canonical = json.dumps(fields, sort_keys=True, separators=(",", ":"))
+    return hashlib.sha256(canonical.encode()).digest()
 
 
 def find_other_file(folder: Path, model: ModelSpec) -> str | None:
-    """Return the name of a certified file that is missing or different in ``folder``. **Raises** DataError, OSError."""
+    """Return the name of a certified file that is missing or different in ``folder``, or None.
+
+    Raises:
+        DataError: A configuration in the folder is damaged.
+        OSError: A file cannot be read.
+    """
     present = {path.relative_to(folder).as_posix(): path for path in folder.rglob("*") if path.is_file()}
     for name, digest in list_model_files(model).items():
         if name not in present or compute_file_digest(present[name]) != digest:

@@ -17,18 +17,21 @@ def _build_tensor(tensor: TensorInfo) -> TensorSpec:
     return TensorSpec(tensor.name, tensor.shape, tensor.dtype, tensor.kind, tensor.digest)
 
 
+def _build_digest_entry(name: str, digest: bytes) -> TensorSpec:
+    """Return the frozen tensor without elements that stands for a file or a constant (CHAIN-19)."""
+    return TensorSpec(name, (0,), "uint8", "frozen", digest)
+
+
 def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
     """Return the model spec for the genesis; ``chunk_size`` is the number of coordinates in a chunk."""
-    digests = (
-        TensorSpec(prefix + name, (0,), "uint8", "frozen", digest)
-        for prefix, named in ((FILE_PREFIX, info.files), (CONSTANT_PREFIX, info.constants))
-        for name, digest in named
-    )
-    return ModelSpec((*map(_build_tensor, info.tensors), *digests), info.size, chunk_size)
+    tensors = [_build_tensor(tensor) for tensor in info.tensors]
+    tensors += [_build_digest_entry(FILE_PREFIX + name, digest) for name, digest in info.files]
+    tensors += [_build_digest_entry(CONSTANT_PREFIX + name, digest) for name, digest in info.constants]
+    return ModelSpec(tuple(tensors), info.size, chunk_size)
 
 
 def list_without_constants(model: ModelSpec) -> list[TensorSpec]:
-    """Return the entries that all parties must have alike. A party may lack a constant, or have further ones."""
+    """Return the entries that must be equal at all parties. A party may lack a constant, or have further ones."""
     return [tensor for tensor in model.tensors if not tensor.name.startswith(CONSTANT_PREFIX)]
 
 

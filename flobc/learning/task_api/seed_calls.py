@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from contextvars import ContextVar
 from functools import lru_cache
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 GENERATOR_LOCK = threading.RLock()
 """A thread holds this lock while it uses the process's default random generators, or those of a dataset."""
@@ -79,39 +79,61 @@ def _wrap(library: str, module: str, name: str, original: Callable[..., object])
     return wrapper
 
 
+class _Alias(NamedTuple):
+    """A module's variable that holds a seed function, and the wrapper that takes its place."""
+
+    namespace: dict[str, Any]
+    name: str
+    function: object
+    wrapper: object
+
+
 @lru_cache(maxsize=1)
-def _find_names(_module_count: int) -> list[tuple[dict[str, Any], str, object, object]]:
-    """Return each module variable that holds a seed function, as namespace, name, function and wrapper."""
-    loaded = [
-        (library, name) for library, names in SEED_FUNCTIONS.items() if sys.modules.get(library) for name in names
-    ]
+def _find_aliases(_module_count: int) -> list[_Alias]:
+    """Search all loaded modules for seed functions. The argument only repeats the search after an import."""
+    wrappers = _build_wrappers()
+    aliases = []
+    for module in sys.modules.copy().values():
+        if type(module) is not ModuleType:
+            continue
+        namespace = vars(module)
+        if wrappers.keys().isdisjoint(map(id, list(namespace.values()))):  # quickly skips thousands of modules
+            continue
+
+        for name, value in namespace.copy().items():
+            if id(value) in wrappers:
+                aliases.append(_Alias(namespace, name, value, wrappers[id(value)]))
+    return aliases
+
+
+def _build_wrappers() -> dict[int, Callable[..., object]]:
+    """Return a wrapper for each seed function of the loaded libraries, by the function's id."""
     wrappers = {}
-    for library, name in loaded:
-        function = getattr(sys.modules[library], name)
-        wrappers[id(function)] = _wrap(library, library, name, function)
-        # torch's compiler decorates torch.manual_seed, but torch.random.manual_seed stays the plain function.
-        if (plain := inspect.unwrap(function)) is not function:
-            wrappers[id(plain)] = _wrap(library, plain.__module__, name, plain)
-    namespaces = [vars(module) for module in sys.modules.copy().values() if type(module) is ModuleType]
-    return [
-        (namespace, name, value, wrappers[id(value)])
-        for namespace in namespaces
-        if not wrappers.keys().isdisjoint(map(id, list(namespace.values())))  # quickly skips thousands of modules
-        for name, value in namespace.copy().items()
-        if id(value) in wrappers
-    ]
+    for library, names in SEED_FUNCTIONS.items():
+        if not sys.modules.get(library):
+            continue
+        for name in names:
+            function = getattr(sys.modules[library], name)
+            wrappers[id(function)] = _wrap(library, library, name, function)
+
+            # torch's compiler decorates torch.manual_seed, but torch.random.manual_seed stays the plain function.
+            plain = inspect.unwrap(function)
+            if plain is not function:
+                wrappers[id(plain)] = _wrap(library, plain.__module__, name, plain)
+    return wrappers
 
 
 @contextmanager
 def _wrapping() -> Iterator[None]:
-    names = _find_names(len(sys.modules))
-    for namespace, name, function, wrapper in names:
+    aliases = _find_aliases(len(sys.modules))
+    for namespace, name, function, wrapper in aliases:
         if namespace.get(name) is function:
             namespace[name] = wrapper
+
     try:
         yield
     finally:
-        for namespace, name, function, wrapper in names:
+        for namespace, name, function, wrapper in aliases:
             if namespace.get(name) is wrapper:  # torch's compiler adds its own wrapper when it is imported
                 namespace[name] = function
 

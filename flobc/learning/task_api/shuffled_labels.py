@@ -3,7 +3,7 @@
 A constant answer has the same loss however the labels are shuffled. A model with skill has a lower one with the true
 labels. This needs neither the model's outputs nor their meaning.
 
-**Source**: Ojala and Garriga 2010, test 1, here without training again.
+This is test 1 of Ojala and Garriga 2010, without training again.
 """
 
 from __future__ import annotations
@@ -30,9 +30,20 @@ _ROUNDING = 1e-6
 
 
 def compare_with_shuffled_labels(task: Task, vector: Vector, test: Examples) -> list[str]:
-    """Return a warning if the model ``vector``, of shape (D,), fits shuffled labels as well as the true ones."""
+    """Compare a model's loss on the true labels with its losses on shuffled ones.
+
+    Args:
+        task: Any task. Only its ``evaluate`` is called.
+        vector: The model, float32 of shape (D,).
+        test: The test set, of which a sample is used.
+
+    Returns:
+        A warning if the model fits shuffled labels as well as the true ones. Nothing if it has skill, or if this
+        test cannot tell.
+    """
     if has_capability(task, PartitionedTask) or len(test) < 2:  # the labels of partitions stay inside the task
         return []
+
     generator = np.random.default_rng(0)
     sample = test[np.sort(generator.permutation(len(test))[:_EXAMPLES])]
 
@@ -49,6 +60,9 @@ def compare_with_shuffled_labels(task: Task, vector: Vector, test: Examples) -> 
         return []
     if not np.isfinite([own, *shuffled]).all():
         return []
-    if shuffled.mean() - own > _DEVIATIONS * shuffled.std(ddof=1) + _ROUNDING * abs(own):
+
+    lead = shuffled.mean() - own
+    lead_by_chance = _DEVIATIONS * shuffled.std(ddof=1) + _ROUNDING * abs(own)
+    if lead > lead_by_chance:
         return []
     return [f"{NO_SKILL}: shuffling the labels raises its loss by no more than chance. {WHAT_TO_TRY}"]

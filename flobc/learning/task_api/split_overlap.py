@@ -35,7 +35,13 @@ _EFFECTS = {"test": "the test metrics are too good", "validation": "validators r
 
 @dataclass
 class _Keys:
-    """The ``places`` and ``contents`` of a part's examples, and the ``nodes`` in the masks of its graphs."""
+    """What identifies the examples of a part.
+
+    Attributes:
+        places: Where each example is: in memory, in a file, or in a dataset.
+        contents: A hash of each example's inputs and label.
+        nodes: For graphs with masks, instead of the other two: the graph's hash and the number of each node.
+    """
 
     places: list[Hashable] = field(default_factory=list)
     contents: list[Hashable] = field(default_factory=list)
@@ -49,20 +55,27 @@ def describe_overlap(splits: Splits) -> list[str]:
     for name, effect in _EFFECTS.items():
         part = getattr(splits, name)
         keys = _read_keys(part)
-        if count := _count_shared(trained.nodes, keys.nodes):
+
+        nodes = _count_shared(trained.nodes, keys.nodes)
+        if nodes:
             sentences.append(
-                f"At least {count:,} nodes of {MASKS[name]} are also in train_mask, so {effect}; separate the masks."
+                f"At least {nodes:,} nodes of {MASKS[name]} are also in train_mask, so {effect}; separate the masks."
             )
-        elif count := max(_count_shared(trained.places, keys.places), count_copies(trained.contents, keys.contents)):
+            continue
+
+        count = max(_count_shared(trained.places, keys.places), count_copies(trained.contents, keys.contents))
+        if count:
+            share = "All" if count == len(part) else f"At least {count:,} of the"
             sentences.append(
-                f"{'All' if count == len(part) else f'At least {count:,} of the'} {len(part):,} {name} examples are "
-                f"also training examples, so {effect}; keep them out of the training data."
+                f"{share} {len(part):,} {name} examples are also training examples, so {effect}; keep them out of the "
+                "training data."
             )
     return sentences
 
 
 def _count_shared(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> int:
-    return sum(map(set(trained).__contains__, held_out))
+    known = set(trained)
+    return sum(key in known for key in held_out)
 
 
 def count_copies(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> int:
@@ -70,30 +83,41 @@ def count_copies(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> i
     shared = _count_shared(trained, held_out)
     if not shared:
         return 0
+
     repeated = sum(count for count in Counter(trained).values() if count > 1)
-    rate = (repeated + 1) / (len(trained) + 2)
-    # The rate is an estimate too, and from pairs.
-    variance = len(held_out) * rate * (1 - rate) * (1 + 2 * len(held_out) / len(trained))
     is_constant = len(held_out) > 1 and len(set(held_out)) == 1
-    is_whole = not is_constant and (held_out == trained or (shared == len(held_out) and not repeated))
-    return shared if is_whole or shared > 1 + len(held_out) * rate + _DEVIATIONS * math.sqrt(variance) else 0
+    is_whole_copy = held_out == trained or (shared == len(held_out) and not repeated)
+    if is_whole_copy and not is_constant:
+        return shared
+
+    rate = (repeated + 1) / (len(trained) + 2)
+    # The last factor allows for the rate being an estimate too, made from pairs of training examples.
+    variance = len(held_out) * rate * (1 - rate) * (1 + 2 * len(held_out) / len(trained))
+    most_by_chance = 1 + len(held_out) * rate + _DEVIATIONS * math.sqrt(variance)
+    return shared if shared > most_by_chance else 0
 
 
 def _read_keys(examples: Examples) -> _Keys:
     if isinstance(examples, DatasetExamples):
         return _read_dataset(examples)
-    features = [_get_stored(array) for _, array in list_arrays(examples.features)]
-    arrays = [*features, examples.labels]
-    count = min(len(examples), _ROWS, _ARRAY_BYTES // max(1, sum(array[:1].nbytes for array in arrays)))
+
+    features = [array for _, array in list_arrays(examples.features)]
+    arrays = [*map(_get_stored, features), examples.labels]
+    row_bytes = sum(array[:1].nbytes for array in arrays)
+    count = min(len(examples), _ROWS, _ARRAY_BYTES // max(1, row_bytes))
     contents: list[Hashable] = [hash(tuple(array[row].tobytes() for array in arrays)) for row in range(count)]
-    if any(isinstance(array, LazyArray) for _, array in list_arrays(examples.features)):
-        return _Keys([], contents)
-    start = arrays[0].ctypes.data
+
+    # Rows in files have no address, and all rows of a broadcast array have the same one.
+    if any(isinstance(array, LazyArray) for array in features) or not arrays[0].strides[0]:
+        return _Keys(contents=contents)
+    address = arrays[0].ctypes.data
     stride = arrays[0].strides[0]
-    return _Keys([(start + row * stride, each) for row, each in enumerate(contents) if stride], contents)
+    places: list[Hashable] = [(address + row * stride, content) for row, content in enumerate(contents)]
+    return _Keys(places, contents)
 
 
 def _get_stored(array: Any) -> Any:
+    """Return an array whose rows stand for those of ``array``, without reading any file."""
     if not isinstance(array, LazyArray):
         return array
     if array.checksums.size:
@@ -104,20 +128,27 @@ def _get_stored(array: Any) -> Any:
 def _read_dataset(examples: DatasetExamples) -> _Keys:
     indices = examples.indices.tolist()
     located = [locate_item(examples.dataset, index) for index in indices]
-    keys = _Keys([_name_place(*each) for each in located])
+    keys = _Keys(places=[_name_place(dataset, index) for dataset, index in located])
+
+    # In the dataset's own order, so that the same end of each copy is read.
+    rows = np.argsort([index for _, index in located], kind="stable")[:_ITEMS]
     left_bytes = _ITEM_BYTES
     # This party may lack some files, and training names any real fault.
     with restoring_defaults(), suppress(DataError):
-        for row in np.argsort([index for _, index in located], kind="stable")[:_ITEMS]:  # the same end of each copy
+        for row in rows:
             inputs, labels = examples.read(indices[row])
             pieces = tuple(iterate_bytes((inputs, labels)))
             content = hash(pieces)
-            if (mask := find_mask(inputs, labels, examples.part)) is None:
+
+            mask = find_mask(inputs, labels, examples.part)
+            if mask is None:
                 keys.contents.append(content)
             else:
-                keys.places.clear()
+                keys.places.clear()  # the parts may share a graph, if its masks separate them
                 keys.nodes += [(content, node) for node in np.flatnonzero(mask).tolist()]
-            if (left_bytes := left_bytes - sum(map(len, pieces))) < 0:
+
+            left_bytes -= sum(map(len, pieces))
+            if left_bytes < 0:
                 break
     return keys
 
@@ -139,6 +170,7 @@ def iterate_bytes(value: Any) -> Iterator[bytes]:
         for each in value:
             yield from iterate_bytes(each)
         return
+
     with suppress(TypeError, ValueError, RuntimeError):  # numpy cannot read a sparse tensor, for example
         array = np.asarray(value.detach().cpu() if hasattr(value, "detach") else value)
         if array.dtype != object:

@@ -43,6 +43,10 @@ Indices = npt.NDArray[np.int64]
 Features = npt.NDArray[Any] | LazyArray | Mapping[str, npt.NDArray[Any] | LazyArray]
 """Features are one array, or several arrays by name. The model gets named arrays as keyword arguments."""
 
+_INPUTS = 0
+_LABEL = 1
+"""The places in the result of ``DatasetExamples.read``."""
+
 
 @dataclass(frozen=True)
 class TensorInfo:
@@ -73,11 +77,16 @@ class TensorInfo:
 def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | memoryview | Iterator[bytes]) -> bytes:
     """Return a tensor's SHA-256 (CHAIN-19).
 
-    The hash is computed over dtype and shape in ASCII, such as ``float32[3,4]``, followed by the elements in
-    little-endian order. ``contents`` may come in pieces.
+    The hash is computed over dtype and shape in ASCII, such as ``float32[3,4]``, followed by the elements.
+
+    Args:
+        dtype: The type in the model's library, such as ``float32``.
+        shape: The shape, as in ``TensorInfo``.
+        contents: The elements as little-endian bytes, whole or in pieces.
     """
     hasher = hashlib.sha256(f"{dtype}[{','.join(map(str, shape))}]".encode())
-    for piece in contents if isinstance(contents, Iterator) else [contents]:
+    pieces = contents if isinstance(contents, Iterator) else [contents]
+    for piece in pieces:
         hasher.update(piece)
     return hasher.digest()
 
@@ -123,7 +132,14 @@ class ModelInfo:
         return place_tensors(self.tensors)
 
     def require_vector(self, vector: Vector) -> None:
-        """Check that ``vector`` is a float32 vector of this model. **Raises** UsageError."""
+        """Check that an array is a vector of this model.
+
+        Args:
+            vector: An array that should be float32 of shape (D,), where D is ``size``.
+
+        Raises:
+            UsageError: It has another dtype or shape.
+        """
         if vector.dtype != np.float32 or vector.shape != (self.size,):
             raise UsageError(
                 f"This model is a float32 vector of {self.size} values, but a {vector.dtype} array of shape "
@@ -141,7 +157,8 @@ class Examples:
             :class:`~flobc.learning.task_api.lazy_array.LazyArray`.
         labels: Class numbers of shape (N,), or targets of shape (N, ...).
 
-    **Raises** DataError if the arrays differ in length, or the examples differ in shape.
+    Raises:
+        DataError: The arrays differ in length, or the examples differ in shape.
 
     Examples:
         >>> from flobc import Examples
@@ -161,6 +178,7 @@ class Examples:
             features = _as_array(self.features, "features")
         object.__setattr__(self, "features", features)
         object.__setattr__(self, "labels", _as_array(self.labels, "labels"))
+
         for name, array in list_arrays(features):
             if len(array) != len(self.labels):
                 where = f" in {name!r}" if name else ""
@@ -176,7 +194,7 @@ class Examples:
         return Examples(map_arrays(self.features, lambda array: array[indices]), self.labels[indices])
 
     def digest(self) -> str:
-        """SHA-256 in hex over all arrays with their names, dtypes and shapes."""
+        """Return the SHA-256, in hex, over all arrays with their names, dtypes and shapes."""
         hasher = hashlib.sha256()
         for name, array in (*list_arrays(self.features), ("", self.labels)):
             hasher.update(f"{name}{array.dtype.str}{array.shape}".encode())
@@ -196,7 +214,15 @@ class DatasetExamples(Examples):
             pair, ``label`` or ``labels`` of a dictionary, and ``y`` of a graph.
         inputs: The names or places of the model's inputs. The default is all others, except texts and metadata.
 
-    **Raises** DataError for a stream, and for a sampler that does more than shuffle or weight.
+    Attributes:
+        loader: The ``DataLoader``, or None.
+        indices: The numbers of these examples in the dataset, of shape (N,).
+        weights: The sampler's weight of each item of the whole dataset, or None.
+        part: ``train``, ``validation`` or ``test``. Only training examples get new random transforms in each read.
+        split_item: Gets an item or a batch, and returns its inputs and its label.
+
+    Raises:
+        DataError: The dataset is a stream, or its sampler does more than shuffle or weight.
 
     Examples:
         >>> from flobc import DatasetExamples
@@ -214,7 +240,9 @@ class DatasetExamples(Examples):
                 ". Put arrays into flobc.Examples, and read a stream with flobc.collect_examples."
             )
         validate_complete(self.dataset)
-        self.indices = np.array(range(len(dataset)) if self.loader is None else list_sampled(dataset), np.int64)
+
+        indices = range(len(dataset)) if self.loader is None else list_sampled(self.loader)
+        self.indices = np.array(indices, np.int64)
         self.weights: Any = None if self.loader is None else getattr(self.loader.sampler, "weights", None)
         self.part = "train"
         self.split_item = partial(split_item, label=label, inputs=[inputs] if isinstance(inputs, str) else inputs)
@@ -234,33 +262,53 @@ class DatasetExamples(Examples):
         return self.part != "train"
 
     def with_indices(self, indices: Indices) -> DatasetExamples:
-        """Return the examples with these indices in the dataset. **Shapes**: (N,)."""
-        part = copy.copy(self)
-        part.indices = indices
+        """Return other examples of the same dataset.
+
+        Args:
+            indices: Their numbers in the whole dataset, not among these examples. Shape (N,).
+        """
+        chosen = copy.copy(self)
+        chosen.indices = indices
         for cached in ("features", "labels"):
-            vars(part).pop(cached, None)
-        return part
+            vars(chosen).pop(cached, None)
+        return chosen
+
+    def _as_part(self, part: str) -> DatasetExamples:
+        """Return the same examples as the ``train``, ``validation`` or ``test`` part of ``Splits``."""
+        examples = self[:]
+        examples.part = part
+        return examples
 
     @cached_property
     def labels(self) -> npt.NDArray[Any]:
-        """All labels, (N, ...), for which each example is read once with fixed transforms. **Raises** DataError."""
-        rows = self._read_rows(1)
+        """All labels, of shape (N, ...). For them, each example is read once with fixed transforms.
+
+        Raises:
+            DataError: An example cannot be read, or the labels cannot become one array.
+        """
+        rows = self._read_rows(_LABEL)
         first = rows[0] if rows else None
-        if any(isinstance(each, Mapping) for each in (first if isinstance(first, list | tuple) else [first])):
+        targets = first if isinstance(first, list | tuple) else [first]
+        if any(isinstance(target, Mapping) for target in targets):
             raise DataError(
                 f"The labels of {self!r} are dictionaries, but partitions by labels and attacks on data need one array "
                 "of them; leave these out, or give Splits groups and use --partition groups."
             )
+
         labels: npt.NDArray[Any] = _as_array(rows, "labels")
         return labels
 
     @cached_property
     def features(self) -> Features:
-        """All inputs in memory, (N, ...), for code that needs arrays, such as attacks on data. **Raises** DataError."""
+        """All inputs in memory, of shape (N, ...), for code that needs arrays, such as attacks on data.
+
+        Raises:
+            DataError: An example cannot be read, or the inputs differ in shape.
+        """
         logger.warning("%r are needed as arrays, so they are read into memory, and transformed only once.", self)
         if self.weights is not None and not self.is_held_out:
             logger.warning("The weights of the DataLoader's sampler do not apply to these arrays.")
-        return stack_inputs(self._read_rows(0))
+        return stack_inputs(self._read_rows(_INPUTS))
 
     def has_single_labels(self) -> bool:
         """Return whether the first label is one number, unlike a mask or a sequence."""
@@ -273,23 +321,40 @@ class DatasetExamples(Examples):
             return [self._to_row(self.read(index)[place]) for index in self.indices.tolist()]
 
     def read(self, index: int) -> tuple[Any, Any]:
-        """Return inputs and label of an item of the dataset. This seeds the default generators."""
+        """Read one item with fixed transforms. This seeds the default generators.
+
+        Args:
+            index: The item's number in the whole dataset, not among these examples.
+
+        Returns:
+            Its inputs and its label. With a ``DataLoader``, they are collated as a batch of one.
+
+        Raises:
+            DataError: The item cannot be read, or has no label.
+        """
         # All nodes must find the same labels, or their partitions would overlap.
         fix_transforms([self.dataset, getattr(self.loader, "collate_fn", None)], index)
         item = read_item(self.dataset, index)
         return self.split_item(item if self.loader is None else self.loader.collate_fn([item]))
 
     def _to_row(self, value: Any) -> Any:
+        """Return an item's inputs or label as arrays, without the batch dimension that a ``collate_fn`` has added."""
         if isinstance(value, Mapping):
             return {name: self._to_row(each) for name, each in value.items()}
         if not hasattr(value, "__array__"):
             return value
+
+        is_batch_of_one = self.loader is not None and len(value) == 1
         # A copy, because a view would keep the whole item in memory.
-        return np.asarray(value if self.loader is None or len(value) != 1 else value[0]).copy()
+        return np.asarray(value[0] if is_batch_of_one else value).copy()
 
 
 def stack_inputs(rows: Sequence[Any]) -> Features:
-    """Return the inputs of single examples as arrays. **Raises** DataError if they differ in shape."""
+    """Return the inputs of N single examples as arrays of shape (N, ...).
+
+    Raises:
+        DataError: The examples differ in shape, or have several inputs without names.
+    """
     first = rows[0] if rows else None
     if isinstance(first, Mapping):
         return {name: _as_array([np.asarray(row[name]) for row in rows], f"features {name!r}") for name in first}
@@ -323,10 +388,11 @@ def describe_features(features: Features) -> str:
 
 
 def concatenate(parts: Sequence[Examples]) -> Examples:
-    """Return the examples of all parts, in order."""
+    """Return the examples of all parts, in order. Parts of one dataset stay in it, and are not read."""
     lazy = [part for part in parts if isinstance(part, DatasetExamples)]
     if len(lazy) == len(parts) and all(part.dataset is lazy[0].dataset for part in lazy):
         return lazy[0].with_indices(np.concatenate([part.indices for part in lazy]))
+
     named = [dict(list_arrays(part.features)) for part in parts]
     features = {name: _join([part[name] for part in named]) for name in named[0]}
     labels = np.concatenate([part.labels for part in parts])
@@ -340,31 +406,36 @@ def _join(arrays: Sequence[Any]) -> Any:
 
 
 def _as_array(values: Any, name: str) -> Any:
+    """Return the values as an array with one row per example. ``name`` says what they are, for the error."""
     if isinstance(values, LazyArray):
         return values
     if isinstance(values, np.ndarray) and values.ndim and values.dtype != object:
         return values
-    converted = None
+
     if not isinstance(values, Mapping):
         with suppress(TypeError, ValueError, RuntimeError):
             converted = np.asarray(values)
-    if converted is None or converted.ndim == 0 or converted.dtype == object:
-        hint = (
+            if converted.ndim and converted.dtype != object:
+                return converted
+
+    raise DataError(
+        f"The {name} should be an array with one row per example, but this {type(values).__name__} cannot become "
+        f"one. {_suggest_conversion(values)}"
+    )
+
+
+def _suggest_conversion(values: Any) -> str:
+    if isinstance(values, Mapping):
+        return (
+            "Put all targets into one array, or give Splits a dataset "
+            "(`flobc docs losses-and-metrics several-targets`)."
+        )
+    if isinstance(values, Sequence | np.ndarray):
+        return (
             "All examples need the same shape; pad the shorter ones "
             "(`flobc docs own-model examples-of-different-sizes`)."
         )
-        if isinstance(values, Mapping):
-            hint = (
-                "Put all targets into one array, or give Splits a dataset "
-                "(`flobc docs losses-and-metrics several-targets`)."
-            )
-        elif not isinstance(values, Sequence | np.ndarray):
-            hint = "Give a dataset to Splits as it is, and read a stream with flobc.collect_examples."
-        raise DataError(
-            f"The {name} should be an array with one row per example, but this {type(values).__name__} cannot become "
-            f"one. {hint}"
-        )
-    return converted
+    return "Give a dataset to Splits as it is, and read a stream with flobc.collect_examples."
 
 
 @dataclass(frozen=True, eq=False, init=False)
@@ -379,7 +450,8 @@ class Splits:
         validation_groups: The same for ``validator_partition="groups"``.
         test_groups: The same for the accuracy at each site.
 
-    **Raises** DataError if a part is none of these, or the groups do not have one name for each example.
+    Raises:
+        DataError: A part is none of these, or the groups do not have one name for each example.
 
     Examples:
         >>> from flobc import Examples, Splits
@@ -409,9 +481,9 @@ class Splits:
         for name, given in (("train", train), ("validation", validation), ("test", test)):
             part = given if isinstance(given, Examples) else DatasetExamples(given)
             if isinstance(part, DatasetExamples):
-                part = part[:]
-                part.part = name
+                part = part._as_part(name)
             object.__setattr__(self, name, part)
+
         self._set_groups("groups", groups, "training", len(self.train))
         self._set_groups("validation_groups", validation_groups, "validation", len(self.validation))
         self._set_groups("test_groups", test_groups, "test", len(self.test))
@@ -539,7 +611,11 @@ class Task(Protocol):
         Args:
             source: Where the data is.
 
-        **Raises** DataError if the data is missing or malformed.
+        Returns:
+            All training, validation and test examples. FLoBC divides the first two among the nodes.
+
+        Raises:
+            DataError: The data is missing or malformed.
         """
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
@@ -551,6 +627,9 @@ class Task(Protocol):
             settings: How long to train, and with which optimizer.
             seed: The source of all random numbers. Only the trainer can compute it, so others cannot subtract noise
                 that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
+
+        Returns:
+            The trained model, with the number of its examples and their mean loss.
         """
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
@@ -559,4 +638,7 @@ class Task(Protocol):
         Args:
             vector: The model, float32 of shape (D,).
             examples: A validator's shard, or the test set.
+
+        Returns:
+            The mean loss, by which validators compare models, and the accuracy.
         """

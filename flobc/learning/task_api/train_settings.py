@@ -52,7 +52,8 @@ class TrainSettings:
         round: The round that trains, from 1. FLoBC sets it.
         first_round: The chain's first round that trains: 1, or 2 with secure aggregation. FLoBC sets it.
 
-    **Raises** UsageError if a value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
+    Raises:
+        UsageError: A value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
 
     Examples:
         >>> from flobc import TrainSettings
@@ -94,10 +95,12 @@ class TrainSettings:
             )
         convert_parameters(self)
         validate_parameters(self, "training.")
+
         if self.steps is not None and self.epochs == 1:
             object.__setattr__(self, "epochs", None)
         if (self.epochs is None) == (self.steps is None):
             raise UsageError(f"Give either epochs or steps, not epochs={self.epochs} with steps={self.steps}.")
+
         if self.schedule != "constant" and self.schedule_rounds <= self.warmup_rounds:
             raise UsageError(
                 f"A {self.schedule} schedule must end after the warm-up: set schedule_rounds above warmup_rounds "
@@ -110,16 +113,24 @@ class TrainSettings:
         return (self.steps or 0) * (1 if self.optimizer == OWN_OPTIMIZER else self.batch_size)
 
     def at_round(self, height: int) -> TrainSettings:
-        """Return the settings for training from the model of ``height``, with the learning rate of that round.
+        """Return the settings of one round, with its number and its learning rate.
 
         The schedule would reach the rate 0 in round ``schedule_rounds``, and training would have no effect. From that
         round on, the rate of the previous round is kept instead.
+
+        Args:
+            height: The height of the model from which the round trains. The round's number is one higher.
         """
         factor = min(1.0, (height + 1) / (self.warmup_rounds + 1))
+
         if self.schedule != "constant":
             last = self.schedule_rounds - 1
-            done = max(0, min(height, last) - self.warmup_rounds) / (self.schedule_rounds - self.warmup_rounds)
-            factor *= 1.0 - done if self.schedule == "linear" else (1.0 + cos(pi * done)) / 2
+            progress = max(0, min(height, last) - self.warmup_rounds) / (self.schedule_rounds - self.warmup_rounds)
+            if self.schedule == "linear":
+                factor *= 1.0 - progress
+            else:
+                factor *= (1.0 + cos(pi * progress)) / 2
+
         return replace(self, learning_rate=self.learning_rate * factor, round=height + 1)
 
 
@@ -130,19 +141,27 @@ def list_train_settings(settings: TrainSettings) -> dict[str, object]:
 
 def encode_train_settings(settings: TrainSettings, budget: float = 0.0) -> str:
     """Return the settings and a privacy budget as JSON, the form that a genesis and a plan hold."""
-    values = list_train_settings(settings) | ({BUDGET_NAME: budget} if budget else {})
+    values = list_train_settings(settings)
+    if budget:
+        values[BUDGET_NAME] = budget
+
     for name in ("micro_batch_size", "validation_examples"):
         if not values[name]:  # so chains without it keep their ids
             del values[name]
     if settings.optimizer == OWN_OPTIMIZER:  # a chain must not state defaults that nothing reads
         defaults = list_train_settings(TrainSettings())
         values = {name: value for name, value in values.items() if name == "epochs" or value != defaults.get(name)}
+
     return json.dumps(values, sort_keys=True, separators=(",", ":"))
 
 
 @lru_cache(maxsize=8)  # every training asks, and a process follows few configurations at a time
 def decode_train_settings(text: str) -> TrainSettings:
-    """Return the training settings of a genesis or a plan. **Raises** DataError if they are invalid."""
+    """Return the training settings of a genesis or a plan.
+
+    Raises:
+        DataError: The text is no JSON object of valid settings.
+    """
     try:
         return TrainSettings(**{name: value for name, value in json.loads(text).items() if name != BUDGET_NAME})
     except (ValueError, TypeError, AttributeError, OverflowError, RecursionError, UsageError) as error:

@@ -11,7 +11,14 @@ SUSPICIOUS_EFFECT = 0.2
 
 @dataclass(frozen=True)
 class TriggerResult:
-    """The shares of a probe's examples, from 0 to 1, that a model assigns to the target without and with a trigger."""
+    """What a trigger does to a model's answers on a probe.
+
+    Attributes:
+        trigger: The trigger's name.
+        target: The number of the class that the backdoor would choose.
+        unmarked: The share of the examples, from 0 to 1, that the model assigns to the target without the trigger.
+        marked: The same share with the trigger.
+    """
 
     trigger: str
     target: int
@@ -26,10 +33,12 @@ class TriggerResult:
 
 def describe_backdoors(results: Sequence[TriggerResult]) -> dict[str, str]:
     """Return a warning for each trigger with a suspicious effect, by the trigger's name."""
-    return {
-        item.trigger: f"The model may have a backdoor: with the trigger {item.trigger}, it assigns {item.marked:.0%} "
-        f"of other classes' examples to the class {item.target}, and {item.unmarked:.0%} without. Use a model from "
-        "before this began, and see `flobc docs backdoors`."
-        for item in results
-        if item.effect >= SUSPICIOUS_EFFECT
-    }
+    warnings = {}
+    for result in results:
+        if result.effect >= SUSPICIOUS_EFFECT:
+            warnings[result.trigger] = (
+                f"The model may have a backdoor: with the trigger {result.trigger}, it assigns {result.marked:.0%} "
+                f"of other classes' examples to the class {result.target}, and {result.unmarked:.0%} without. Use a "
+                "model from before this began, and see `flobc docs backdoors`."
+            )
+    return warnings

@@ -40,22 +40,31 @@ class Probe:
 
 
 def build_probes(task: Task, source: DataSource, examples: Examples) -> list[Probe]:
-    """Return a probe of ``examples`` for each of the task's triggers; none if it is no ``TriggerTask``.
+    """Mark a validator's examples with each of the task's triggers.
 
-    If all examples have a trigger's target class, this logs a warning and skips the trigger.
+    Args:
+        task: Any task. Only a ``TriggerTask`` has triggers.
+        source: Where the task finds them.
+        examples: The validator's shard.
 
-    **Raises** UsageError if the triggers cannot be loaded, share a name, or do not fit the examples.
+    Returns:
+        A probe for each trigger. If all examples have a trigger's target class, it is skipped with a warning.
+
+    Raises:
+        UsageError: The triggers cannot be loaded, share a name, or do not fit the examples.
     """
     if not has_capability(task, TriggerTask):
         return []
+
     try:
         triggers = list(task.load_triggers(source))
         _validate_names(triggers)
-        return [probe for trigger in triggers if (probe := _build_probe(trigger, examples)) is not None]
+        probes = [_build_probe(trigger, examples) for trigger in triggers]
     except FlobcError:
         raise
     except Exception as error:  # a user's task may raise anything
         raise UsageError(f"The triggers of the task {task.name} cannot be used ({describe_origin(error)}).") from error
+    return [probe for probe in probes if probe is not None]
 
 
 def _validate_names(triggers: Sequence[Trigger]) -> None:
@@ -70,6 +79,7 @@ def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
     labels = examples.labels
     if labels.ndim != 1 or labels.dtype.kind not in "iub":
         raise UsageError(f"The trigger {trigger.name} needs one class number per example, but the labels are none.")
+
     rows = np.flatnonzero(labels != trigger.target)
     if not len(rows):
         logger.warning(
@@ -78,8 +88,11 @@ def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
             trigger.target,
         )
         return None
-    others = examples[rows[:: math.ceil(len(rows) / PROBE_EXAMPLES)]]  # not the first ones: data may be sorted by class
+
+    step = math.ceil(len(rows) / PROBE_EXAMPLES)  # not the first examples, because data may be sorted by class
+    others = examples[rows[::step]]
     targets = np.full_like(others.labels, trigger.target)
+
     marked = trigger.mark(map_arrays(others.features, np.array))
     if marked is None:
         raise UsageError(f"The function of the trigger {trigger.name} returns nothing; return the marked features.")
@@ -87,9 +100,18 @@ def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
 
 
 def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> list[TriggerResult]:
-    """Return what each probe's trigger does to a model. **Shapes**: ``vector`` (D,).
+    """Test a model for backdoors.
 
-    **Raises** UsageError if the task cannot evaluate a probe, or reports no accuracy.
+    Args:
+        task: The chain's task, whose ``evaluate`` must report an accuracy.
+        vector: The model, float32 of shape (D,).
+        probes: The result of :func:`build_probes`.
+
+    Returns:
+        What each probe's trigger does to the model.
+
+    Raises:
+        UsageError: The task cannot evaluate a probe, or reports no accuracy.
     """
     results = []
     for probe in probes:
@@ -100,6 +122,7 @@ def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> lis
             raise
         except Exception as error:  # a mistake in a trigger must not stop a validator
             raise UsageError(f"The trigger {probe.name} cannot be tested ({describe_origin(error)}).") from error
+
         if math.isnan(unmarked + marked):
             raise UsageError(f"The trigger {probe.name} cannot be tested, because the task reports no accuracy.")
         results.append(TriggerResult(probe.name, probe.target, unmarked, marked))

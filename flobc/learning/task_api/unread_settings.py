@@ -34,30 +34,41 @@ _reads: dict[int, set[str]] = {}
 def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettings]:
     """Context manager: yield the settings for a training, and check afterwards that the task read what was asked.
 
-    **Raises** UsageError in the first round. Later it only warns, so that a plan cannot stop all trainers.
+    Raises:
+        UsageError: The task ignored a requested setting in the first round. Later rounds only warn, so that a plan
+            cannot stop all trainers.
     """
     asked = _list_asked(task, settings)
     if not asked:
         yield settings
         return
+
     watched = _WatchedSettings(**vars(settings))
-    read = _reads[id(watched)] = set()
+    read: set[str] = set()
+    _reads[id(watched)] = read
     try:
         yield watched
     finally:
         del _reads[id(watched)]
+
     for name in asked:
         needed = "learning_rate" if name in _SCHEDULE else name
         if read.isdisjoint((name, needed, "__dict__")):
-            sentence = (
-                f"--{name.replace('_', '-')} has no effect on {task.name}, because its training loop does not read "
-                f"settings.{needed}; apply it in the loop or its optimizer, or leave it out."
-            )
-            # A task's defaults may merely describe its loop. These two are requests wherever they are set.
-            is_request = name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_own(task)[name]
-            if settings.round == settings.first_round and is_request:
-                raise UsageError(sentence)
-            warn_once(sentence)
+            _report_unread(task, settings, name, needed)
+
+
+def _report_unread(task: Task, settings: TrainSettings, name: str, needed: str) -> None:
+    """Raise or warn that the setting ``name`` has no effect, because the task has not read ``needed``."""
+    sentence = (
+        f"--{name.replace('_', '-')} has no effect on {task.name}, because its training loop does not read "
+        f"settings.{needed}; apply it in the loop or its optimizer, or leave it out."
+    )
+
+    # A task's defaults may merely describe its loop. These two are requests wherever they are set.
+    is_request = name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_own(task)[name]
+    if settings.round == settings.first_round and is_request:
+        raise UsageError(sentence)
+    warn_once(sentence)
 
 
 def list_model_settings(info: ModelInfo) -> dict[str, Any]:
@@ -74,11 +85,14 @@ def _list_asked(task: Task, settings: TrainSettings) -> list[str]:
     """Return the settings that are on or differ from the task's own, unless it is known which ones the task reads."""
     if has_capability(task, SuggestingTask) or (has_capability(task, LoopDeclaringTask) and not task.has_own_loop):
         return []
+
     own = _list_own(task) | {"proximal_mu": 0.0, "validation_examples": settings.validation_examples}
     off = list_train_settings(TrainSettings())
-    asked = [
-        name
-        for name, value in list_train_settings(settings).items()
-        if value not in (None, own[name]) or (name in _ADDITIONS and value != off[name])
-    ]
+    asked = []
+    for name, value in list_train_settings(settings).items():
+        is_changed = value not in (None, own[name])
+        is_switched_on = name in _ADDITIONS and value != off[name]
+        if is_changed or is_switched_on:
+            asked.append(name)
+
     return sorted(asked, key=lambda name: name not in _SCHEDULE)  # a schedule also makes the rate differ

@@ -28,13 +28,21 @@ _FEWEST_STEPS = 1 + SMALLEST_SAMPLE // _UNKNOWN_BATCH
 
 
 def compute_sample_size(settings: TrainSettings, weights: int, *, is_private: bool = False) -> int | None:
-    """Return how many examples a validator uses for a model with this many ``weights``, or None for all.
+    """Return how many examples a validator uses in a round, or None for all.
 
-    >>> [compute_sample_size(TrainSettings(steps=100, batch_size=8), weights) for weights in (10**6, 10**9)]
-    [None, 100]
+    Args:
+        settings: The chain's training settings. Their ``validation_examples`` decide, unless they are 0.
+        weights: The number of the model's weights, frozen ones included.
+        is_private: Whether trainers train with differential privacy.
+
+    Examples:
+        >>> [compute_sample_size(TrainSettings(steps=100, batch_size=8), weights) for weights in (10**6, 10**9)]
+        [None, 100]
     """
-    if settings.validation_examples or weights < LARGE_FROM:
-        return settings.validation_examples or None
+    if settings.validation_examples:
+        return settings.validation_examples
+    if weights < LARGE_FROM:
+        return None
     if settings.steps is None or is_private:  # a private step reads the whole shard
         return _SAMPLE_FOR_EPOCHS
     return max(SMALLEST_SAMPLE, settings.steps * settings.batch_size // _TRAINED_PER_SAMPLED)
@@ -67,9 +75,13 @@ def count_reference_steps(steps: int, validation_examples: int = 0) -> int:
 
 
 def sample_evenly(examples: Examples, count: int | None, seed: int = 0) -> Examples:
-    """Return ``count`` examples whose labels are distributed like all, or all examples for None.
+    """Return a sample whose labels are distributed like those of all examples.
 
-    One of each class that they would lack is added, but at most ``count`` more.
+    Args:
+        examples: A validator's shard.
+        count: The size of the sample, or None for all examples. One example of each class that the sample would lack
+            is added, but at most ``count`` more.
+        seed: Decides which examples of a class are taken.
     """
     if count is None or len(examples) <= count:
         return examples
@@ -77,13 +89,26 @@ def sample_evenly(examples: Examples, count: int | None, seed: int = 0) -> Examp
 
 
 def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
-    """Return the ascending rows that :func:`sample_evenly` takes from more than ``count`` examples."""
+    """Return the ascending rows that :func:`sample_evenly` takes.
+
+    Args:
+        examples: More than ``count`` examples.
+        count: The size of the sample, before missing classes are added.
+        seed: Decides which examples of a class are taken.
+    """
     is_single = examples.has_single_labels() if isinstance(examples, DatasetExamples) else examples.labels[0].size == 1
     labels = examples.labels.ravel() if is_single else np.zeros(len(examples))
+
+    # Sort by label, cut into ``count`` equal parts, and take the middle of each.
     shuffled = np.random.RandomState(seed % 2**32).permutation(len(labels))  # a file may be sorted by site or by time
     by_label = shuffled[np.argsort(labels[shuffled], kind="stable")]
-    rows = by_label[(2 * np.arange(count) + 1) * len(labels) // (2 * count)]
-    if labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all():
+    middles = (2 * np.arange(count) + 1) * len(labels) // (2 * count)
+    rows = by_label[middles]
+
+    are_classes = labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all()
+    if are_classes:
         classes, firsts = np.unique(labels[shuffled], return_index=True)
-        rows = np.concatenate([rows, shuffled[np.sort(firsts[~np.isin(classes, labels[rows])])[:count]]])
+        is_missing = ~np.isin(classes, labels[rows])
+        added = shuffled[np.sort(firsts[is_missing])[:count]]
+        rows = np.concatenate([rows, added])
     return np.sort(rows)

@@ -144,8 +144,8 @@ def test_a_seed_function_is_mixed_under_all_names_after_a_library_has_decorated_
     """Torch's compiler does this, and every optimiser imports it."""
     inner = torch.manual_seed
     monkeypatch.setattr(torch, "manual_seed", functools.wraps(inner)(functools.partial(inner)))
-    seed_calls._find_names.cache_clear()
-    request.addfinalizer(seed_calls._find_names.cache_clear)
+    seed_calls._find_aliases.cache_clear()
+    request.addfinalizer(seed_calls._find_aliases.cache_clear)
     with own_randomness(SECRETS[0]), torch.random.fork_rng():
         torch.random.manual_seed(42)
         assert torch.initial_seed() != 42
