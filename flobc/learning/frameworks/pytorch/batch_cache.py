@@ -43,6 +43,7 @@ class BatchCache:
         with self._lock:
             if key in self._entries or size * count > self._limit_bytes:
                 return
+
             self._entries[key] = (list(map(copy_batch, batches)), size)
             self._held_bytes += size
             while self._held_bytes > self._limit_bytes:
@@ -65,4 +66,6 @@ def _measure(value: Any) -> float:
     """Return the size in bytes, or infinity if it is unknown."""
     if type(value) in (dict, list, tuple):
         return sum(map(_measure, value.values() if isinstance(value, dict) else value))
-    return value.nbytes + _TENSOR_BYTES if isinstance(value, Tensor) and value.layout == torch.strided else torch.inf
+    if isinstance(value, Tensor) and value.layout == torch.strided:
+        return value.nbytes + _TENSOR_BYTES
+    return torch.inf

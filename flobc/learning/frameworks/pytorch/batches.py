@@ -40,6 +40,7 @@ EVALUATION_BATCH = 256
 LARGE_MODEL = 1 << 24
 """A model is large if it has this many numbers, frozen ones included."""
 _LARGE_EXAMPLE = 1 << 13
+"""An example is large if its inputs have this many numbers."""
 
 
 class BatchSource(Protocol):
@@ -56,11 +57,14 @@ class BatchSource(Protocol):
 
 @dataclass(frozen=True)
 class Batch:
-    """Examples as tensors, and the ``inferer`` through which a module gets them, if any.
+    """N examples as tensors.
 
-    With a graph's ``mask``, labels and outputs are only those of its nodes, and ``all_labels`` has those of all.
-
-    **Shapes**: (N, ...) each.
+    Attributes:
+        inputs: The arguments of the module, each of shape (N, ...).
+        labels: Their labels, of shape (N, ...).
+        inferer: The function through which a module gets the inputs, if any.
+        mask: For a graph: which nodes belong to this part of the data. Labels and outputs are only theirs.
+        all_labels: With a ``mask``: the labels of all nodes.
     """
 
     inputs: Inputs
@@ -103,7 +107,9 @@ class Batch:
         """Return the module's output for these inputs, on the device of the labels. Its last layer may be elsewhere."""
         labels = self.labels if isinstance(self.labels, Tensor) else list_tensors(self.labels.value)[0]
         outputs = _move_outputs(self._call(module, feeds_labels), labels.device)
-        if (mask := self.mask) is None:
+
+        mask = self.mask
+        if mask is None:
             return outputs
         return map_tensors(outputs, lambda each: each[mask] if each.shape[: mask.ndim] == mask.shape else each)
 
@@ -207,11 +213,16 @@ def open_batch(
 def load_batch(
     examples: Examples, device: torch.device, shape: tuple[int, ...] | None, dtype: torch.dtype = torch.float32
 ) -> Batch:
-    """Return all examples as tensors. Real numbers are converted to ``dtype``, the dtype of the model.
+    """Return all examples as tensors.
 
-    If the features are a single array, each example is reshaped to ``shape``, unless that is None.
+    Args:
+        examples: Examples in arrays. On the CPU, the tensors share their memory where possible.
+        device: Where the model takes its inputs.
+        shape: The shape to give each example, if the features are a single array. None keeps their own.
+        dtype: The model's dtype, to which real features are converted.
 
-    **Raises** DataError if there are no examples, if they are not numbers, or if they cannot be reshaped.
+    Raises:
+        DataError: There are no examples, they are not numbers, or they cannot be reshaped.
     """
     if len(examples) == 0:
         raise DataError("There are no examples to train or score on; check the shard.")
@@ -219,9 +230,11 @@ def load_batch(
     for name, array in (*list_arrays(features), ("labels", examples.labels)):
         if array.dtype.kind not in "fiubc":
             raise DataError(f"The {name or 'features'} should be numbers, but are {array.dtype}; encode them first.")
+
     labels = _load_labels(examples, device)
     if isinstance(features, Mapping):
         return Batch({name: _as_tensor(np.asarray(array), device, dtype) for name, array in features.items()}, labels)
+
     features = np.asarray(features)
     if shape is not None:
         try:
@@ -246,6 +259,7 @@ def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> T
         ready = ready.astype(ready.dtype.newbyteorder("="))
     if not ready.flags.writeable or any(stride < 0 for stride in ready.strides):
         ready = np.array(ready)
+
     tensor = torch.from_numpy(ready).to(device)
     return tensor.to(dtype) if tensor.is_floating_point() else tensor
 
@@ -269,31 +283,41 @@ def split_for_statistics(batch: BatchSource, size: int = EVALUATION_BATCH) -> It
     """
     if len(batch) <= size:
         return batch.split(len(batch))
+
     order = torch.randperm(len(batch), generator=build_generator(0))
     # Only pairs can leave a single example, which BatchNorm cannot normalise.
-    return batch.select_each(order.tensor_split(len(batch) // 2 if size == 2 else math.ceil(len(batch) / size)))
+    parts = len(batch) // 2 if size == 2 else math.ceil(len(batch) / size)
+    return batch.select_each(order.tensor_split(parts))
 
 
 def group_by_length(batches: Iterable[Batch], window: int) -> Iterator[Batch]:
-    """Yield the texts of each ``window`` batches in as many new batches, whose texts have similar lengths.
+    """Regroup texts, so that those in one batch have similar lengths.
 
     A batch takes as long as if all its texts were the longest. The new batches follow in the order of their earliest
-    texts, so shuffled batches do not come out sorted. **Shapes**: the input ``attention_mask`` (B, tokens).
+    texts, so shuffled batches do not come out sorted.
+
+    Args:
+        batches: Batches whose inputs have an ``attention_mask`` of shape (B, tokens).
+        window: How many consecutive batches exchange their texts.
     """
     remaining = iter(batches)
     while group := list(itertools.islice(remaining, window)):
         named: list[Any] = [batch.inputs for batch in group]
         inputs = {name: torch.cat([each[name] for each in named]) for name in named[0]}
         joined = Batch(inputs, torch.cat([require_tensor(batch.labels) for batch in group]))
-        order = inputs["attention_mask"].sum(1).argsort(stable=True)
-        parts = torch.split(order, [len(batch) for batch in group])
+
+        by_length = inputs["attention_mask"].sum(1).argsort(stable=True)
+        parts = torch.split(by_length, [len(batch) for batch in group])
         yield from map(joined.select, sorted(parts, key=lambda part: int(part.min())))
 
 
 def iterate_batches(count: int, settings: TrainSettings, generator: torch.Generator) -> Iterator[Tensor]:
-    """Yield the indices of the examples in each batch, for ``epochs`` passes or ``steps`` batches in total.
+    """Yield the indices of the examples in each batch of a training. Each pass has a new random order.
 
-    Each pass over the examples has a new random order.
+    Args:
+        count: The number of examples in the shard.
+        settings: The batch size, and how many ``epochs`` or ``steps`` there are in total.
+        generator: The source of the orders.
     """
     for order, lengths in iterate_orders(count, settings, generator):
         yield from torch.split(order, lengths)
@@ -304,24 +328,32 @@ def iterate_orders(
 ) -> Iterator[tuple[Tensor, list[int]]]:
     """Yield the order of the examples and the lengths of the batches, once for each pass over the examples."""
     whole = _split_pass(count, settings.batch_size)
-    left = settings.steps
-    passes = settings.epochs
-    while left != 0 and passes != 0:
+    steps_left = settings.steps  # one of these two is None
+    passes_left = settings.epochs
+    while steps_left != 0 and passes_left != 0:
         order = torch.randperm(count, generator=generator)
         lengths = whole
-        if left is not None and left < len(whole):
-            lengths = whole[:left]
+        if steps_left is not None and steps_left < len(whole):
+            lengths = whole[:steps_left]
             order = order[: sum(lengths)]
-        if left is not None:
-            left -= len(lengths)
-        if passes is not None:
-            passes -= 1
+
+        if steps_left is not None:
+            steps_left -= len(lengths)
+        if passes_left is not None:
+            passes_left -= 1
         yield order, lengths
 
 
 def list_used(count: int, settings: TrainSettings, seed: int) -> Indices:
-    """Return in ascending order which of ``count`` examples a training with this seed uses."""
-    return np.unique(torch.cat(list(iterate_batches(count, settings, build_generator(seed)))).numpy())
+    """Return in ascending order which examples a training uses.
+
+    Args:
+        count: The number of examples in the shard.
+        settings: The batch size, and how many ``epochs`` or ``steps`` there are.
+        seed: The public part of the training's seed.
+    """
+    batches = list(iterate_batches(count, settings, build_generator(seed)))
+    return np.unique(torch.cat(batches).numpy())
 
 
 def count_steps(count: int, settings: TrainSettings) -> int:
@@ -332,8 +364,9 @@ def count_steps(count: int, settings: TrainSettings) -> int:
 def _split_pass(count: int, batch_size: int) -> list[int]:
     """Return the lengths of the batches in one pass over ``count`` examples."""
     full, rest = divmod(count, batch_size)
-    lengths = [batch_size] * full + ([rest] if rest else [])
+    lengths = [batch_size] * full
     if full and rest == 1:
-        # BatchNorm cannot normalise a single example, so it joins the previous batch.
-        lengths[-2:] = [lengths[-2] + 1]
+        lengths[-1] += 1  # BatchNorm cannot normalise a single example, so it joins the previous batch
+    elif rest:
+        lengths.append(rest)
     return lengths

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
+from weakref import WeakKeyDictionary
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -16,6 +19,7 @@ from flobc.learning.frameworks.pytorch.predictions import Kind, Predictions, rea
 from flobc.learning.frameworks.pytorch.reported_metrics import count_classes
 from flobc.learning.frameworks.pytorch.single_examples import list_row_shapes
 from flobc.learning.task_api.shuffled_labels import NO_SKILL, WHAT_TO_TRY
+from flobc.learning.task_api.task import Examples, Vector
 
 _STANDARD_ERRORS = 2
 """A model without skill is further ahead than this in about one of 40 test sets."""
@@ -32,21 +36,27 @@ class ConstantComparison:
         self._nan_answers = 0
         self.kind: Kind | None = None
 
-    def keep(self, outputs: Any, labels: Labels) -> None:
+    def update(self, outputs: Any, labels: Labels) -> None:
         """Add one batch."""
         predictions = None if self._has_unclear_flags else read_predictions(self._objective, outputs, labels)
         if predictions is not None:
-            rows = predictions.to_cpu().flatten()
-            self.kind = rows.kind
-            self._nan_answers += int(rows.scores.isnan().any(1).sum())
-            self._is_bounded &= bool(((rows.scores >= 0) & (rows.scores <= 1)).all())
-            self._sums = self._sums + (_sum_squares(rows) if rows.kind == "numbers" else count_classes(rows))
+            self._add_predictions(predictions.to_cpu().flatten())
         elif not self._objective.feeds_labels and list_row_shapes((outputs, labels), len(labels)):
-            pairs = ((outputs, labels), (map_tensors(outputs, _average), labels), (outputs, _repeat_first(labels)))
-            # A loss may refuse these made-up batches, such as one without an event. Then nothing can be said.
-            with suppress(RuntimeError, ValueError, LookupError, AttributeError, AssertionError, ZeroDivisionError):
-                losses = torch.stack([self._objective.loss(*pair) for pair in pairs]).double().cpu()
-                self._sums = self._sums + len(labels) * losses
+            self._add_losses(outputs, labels)
+
+    def _add_predictions(self, rows: Predictions) -> None:
+        self.kind = rows.kind
+        self._nan_answers += int(rows.scores.isnan().any(1).sum())
+        self._is_bounded &= bool(((rows.scores >= 0) & (rows.scores <= 1)).all())
+        self._sums = self._sums + (_sum_squares(rows) if rows.kind == "numbers" else count_classes(rows))
+
+    def _add_losses(self, outputs: Any, labels: Labels) -> None:
+        """Add the loss as it is, with the mean output for all examples, and with the first label for all."""
+        pairs = [(outputs, labels), (map_tensors(outputs, _average), labels), (outputs, _repeat_first(labels))]
+        # A loss may refuse these made-up batches, such as one without an event. Then nothing can be said.
+        with suppress(RuntimeError, ValueError, LookupError, AttributeError, AssertionError, ZeroDivisionError):
+            losses = torch.stack([self._objective.loss(*pair) for pair in pairs]).double().cpu()
+            self._sums = self._sums + len(labels) * losses
 
     def count_found(self) -> list[int]:
         """Return how many examples of each class were answered correctly. ``kind`` must be ``classes``."""
@@ -59,14 +69,42 @@ class ConstantComparison:
                 f"The model returns NaN for {self._nan_answers} of the test set's labels; check the inputs for missing "
                 "values, or lower --learning-rate."
             ]
-        if not self._sums.dim():
+        if not self._sums.dim():  # no batch could be compared
             return []
-        compare = {None: _compare_losses, "numbers": _compare_numbers}.get(self.kind, _compare_classes)
-        evidence = compare(self._sums)
+
+        if self.kind is None:
+            evidence = _compare_losses(self._sums)
+        elif self.kind == "numbers":
+            evidence = _compare_numbers(self._sums)
+        else:
+            evidence = _compare_classes(self._sums)
+        if not evidence:
+            return []
+
         advice = WHAT_TO_TRY
         if self._is_bounded:
             advice = f"Its outputs are read as logits, but all lie between 0 and 1, as probabilities do. {advice}"
-        return [f"{NO_SKILL}: {evidence}. {advice}"] if evidence else []
+        return [f"{NO_SKILL}: {evidence}. {advice}"]
+
+
+class LastComparisons:
+    """The comparison of the last model on each test set. An entry is dropped with its examples."""
+
+    def __init__(self) -> None:
+        self._entries: WeakKeyDictionary[Examples, tuple[bytes, ConstantComparison]] = WeakKeyDictionary()
+
+    def get(self, vector: Vector, test: Examples) -> ConstantComparison | None:
+        """Return the stored comparison if it is that of this model, otherwise None."""
+        digest, comparison = self._entries.get(test, (b"", None))
+        return comparison if digest == _compute_digest(vector) else None
+
+    def put(self, vector: Vector, test: Examples, comparison: ConstantComparison) -> None:
+        """Store a model's comparison, in place of that of an earlier model."""
+        self._entries[test] = (_compute_digest(vector), comparison)
+
+
+def _compute_digest(vector: Vector) -> bytes:
+    return hashlib.sha256(np.ascontiguousarray(vector).data).digest()
 
 
 def _average(outputs: Tensor) -> Tensor:
@@ -100,20 +138,23 @@ def _compare_classes(counts: Tensor) -> str:
     """Test whether Cohen's kappa is above 0, the value of every constant answer.
 
     The accuracy would not do: a model that finds a rare class is useful even with a lower one than the constant answer.
-
-    **Source**: Fleiss, Cohen and Everitt 1969, the variance of kappa without agreement.
+    The variance of kappa without agreement is that of Fleiss, Cohen and Everitt 1969.
     """
     right, found, wanted = counts  # (K, C) each
     sizes = wanted.sum(1)
-    answered, labelled = (each / sizes.clamp(min=1)[:, None] for each in (found, wanted))
+    if sizes.max() > 1 and wanted.amax(1).equal(sizes):
+        return "all examples have the same label"
+
+    answered = found / sizes.clamp(min=1)[:, None]
+    labelled = wanted / sizes.clamp(min=1)[:, None]
     chance = (answered * labelled).sum(1)
     variance = float(sizes @ (chance + chance**2 - (answered * labelled * (answered + labelled)).sum(1)))
     lead = float(right.sum() - sizes @ chance)
-    if sizes.max() > 1 and wanted.amax(1).equal(sizes):
-        return "all examples have the same label"
     if right.sum() == sizes.sum() or lead > _STANDARD_ERRORS * math.sqrt(max(variance, 1e-6)):
         return ""
-    accuracy, constant = (float(each.sum() / sizes.sum()) for each in (right, wanted.amax(1)))
+
+    accuracy = float(right.sum() / sizes.sum())
+    constant = float(wanted.amax(1).sum() / sizes.sum())
     return f"its accuracy of {accuracy:.4f} can be chance, and the most frequent label gives {constant:.4f}"
 
 

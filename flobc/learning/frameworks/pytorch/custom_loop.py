@@ -20,17 +20,25 @@ _AS_SCRIPT = "add flobc.federate(trainer) to your script before it trains, and u
 
 
 def validate_loop(module: nn.Module, train_model: TrainModel | None) -> None:
-    """Check that a task would skip none of the module's own training code. **Raises** UsageError."""
+    """Check that a task would skip none of the module's own training code.
+
+    Raises:
+        UsageError: It is a ``LightningModule`` without a ``train_model``, or with hooks that change its batches.
+    """
     name = type(module).__name__
-    base = next((kind for kind in reversed(type(module).__mro__) if kind.__name__ == "LightningModule"), None)
-    if base and train_model is None:
-        raise UsageError(
-            f"{name} is a LightningModule, whose Trainer a task does not run; {_AS_SCRIPT}, or give the task a "
-            "train_model that calls Trainer(max_epochs=1).fit(model, batches) (`flobc docs other-frameworks`)."
-        )
-    for hook in _BATCH_HOOKS if base else ():
-        if getattr(type(module), hook) is not getattr(base, hook):
-            raise UsageError(f"A task's evaluations would skip {name}.{hook}; move it into forward, or {_AS_SCRIPT}.")
+    lightning = next((kind for kind in reversed(type(module).__mro__) if kind.__name__ == "LightningModule"), None)
+    if lightning is not None:
+        if train_model is None:
+            raise UsageError(
+                f"{name} is a LightningModule, whose Trainer a task does not run; {_AS_SCRIPT}, or give the task a "
+                "train_model that calls Trainer(max_epochs=1).fit(model, batches) (`flobc docs other-frameworks`)."
+            )
+        for hook in _BATCH_HOOKS:
+            if getattr(type(module), hook) is not getattr(lightning, hook):
+                raise UsageError(
+                    f"A task's evaluations would skip {name}.{hook}; move it into forward, or {_AS_SCRIPT}."
+                )
+
     if train_model is None and hasattr(module, "training_step"):
         warn_once(f"{name} trains with the task's loss and settings; to use its training_step, write a train_model.")
 
@@ -40,32 +48,41 @@ def run_loop(loop: TrainModel, replica: FlatModule, batches: Batches, settings: 
 
     The loop may draw random numbers, so other trainings that draw wait until it ends. It may also freeze weights.
 
-    **Raises** UsageError if it replaces a parameter, or changes a tensor that is frozen in the chain's model.
+    Raises:
+        UsageError: The loop replaces a parameter, or changes a tensor that is frozen in the chain's model.
     """
     named = _name_parameters(replica.module)
-    learnt = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
-    for parameter in learnt:
+    was_learnt = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
+    for parameter in was_learnt:
         parameter.grad = None  # the loop may begin without ``zero_grad``
-    for dtype in {each.dtype for each in learnt if each.requires_grad and each.dtype.itemsize < 4}:
-        warn_once(
-            f"The task's loop trains weights of {dtype}, in which small steps are rounded away; build the trained "
-            "layers in float32, and use autocast for speed."
-        )
+    _warn_of_low_precision(replica.module)
+
     try:
         with replica.drawing():
             loop(replica.module, batches, settings)
-        has_unfrozen = any(parameter.requires_grad and not before for parameter, before in learnt.items())
+        has_unfrozen = any(parameter.requires_grad and not before for parameter, before in was_learnt.items())
     finally:
-        for parameter, needs_gradient in learnt.items():
+        for parameter, needs_gradient in was_learnt.items():
             parameter.requires_grad_(needs_gradient)
+
     _compare_parameters(named, _name_parameters(replica.module))
     # The digests of a large base take as long as a step. The task checks them once, after its first training.
-    if changed := replica.find_changed(only_buffers=has_large_base(replica.module) and not has_unfrozen):
+    changed = replica.find_changed(only_buffers=has_large_base(replica.module) and not has_unfrozen)
+    if changed:
         raise UsageError(
             f"Training changes the tensor {changed}, which is frozen in the chain's model; build it with "
             "requires_grad=True, and let the loop freeze it at first, or let forward change it in every step."
         )
+
     replica.collect_weights()
+
+
+def _warn_of_low_precision(module: nn.Module) -> None:
+    for dtype in {each.dtype for each in module.parameters() if each.requires_grad and each.dtype.itemsize < 4}:
+        warn_once(
+            f"The task's loop trains weights of {dtype}, in which small steps are rounded away; build the trained "
+            "layers in float32, and use autocast for speed."
+        )
 
 
 def _name_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
@@ -74,7 +91,7 @@ def _name_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
 
 
 def _compare_parameters(before: dict[str, nn.Parameter], after: dict[str, nn.Parameter]) -> None:
-    """Check that a loop has trained the chain's model. **Raises** UsageError."""
+    """Refuse a loop that has replaced a parameter, and warn of one that has added some."""
     # Only the last part of a name counts, because a wrapper such as torch.compile changes the others.
     present = {(name.rpartition(".")[2], id(each)) for name, each in after.items()}
     for name, parameter in before.items():
@@ -83,6 +100,8 @@ def _compare_parameters(before: dict[str, nn.Parameter], after: dict[str, nn.Par
                 f"Training replaces the parameter {name}, so an update would not hold the trained model; change "
                 "layers in build_model, and weights in place, as with copy_."
             )
+
     known = set(map(id, before.values()))
-    if added := [name for name, each in after.items() if each.requires_grad and id(each) not in known]:
+    added = [name for name, each in after.items() if each.requires_grad and id(each) not in known]
+    if added:
         warn_once(f"Training adds the parameter {added[0]}, which is lost after each round; create it in build_model.")

@@ -23,8 +23,11 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
             ``__key__``. If one other name is left, it is the only input.
         label: The name of the label in a dictionary.
 
-    **Raises** DataError if the dataset is empty, an item is neither a pair nor a dictionary, or the items differ in
-    shape.
+    Returns:
+        All N items, with features and labels of shape (N, ...).
+
+    Raises:
+        DataError: The dataset is empty, an item is neither a pair nor a dictionary, or the items differ in shape.
 
     Examples:
         >>> from flobc import collect_examples
@@ -42,6 +45,7 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
             )
         labels.append(np.asarray(target))
         rows.append(inputs)
+
     if not labels:
         raise DataError(f"The dataset ({type(dataset).__name__}) is empty; check where it reads its files.")
     return Examples(stack_inputs(rows), labels)
@@ -60,7 +64,8 @@ def call_loader(name: str, loader: Callable[[DataSource], Splits], source: DataS
 
     So every node of a chain divides the data in the same way, even if the loader forgets to pass a seed.
 
-    **Raises** DataError if the loader fails.
+    Raises:
+        DataError: The loader fails, or does not return ``Splits``.
     """
     try:
         with own_randomness(source.seed):
@@ -71,6 +76,13 @@ def call_loader(name: str, loader: Callable[[DataSource], Splits], source: DataS
         raise DataError(f"Loading the data of {name} failed ({describe_origin(error)}).") from error
     if not isinstance(splits, Splits):
         raise DataError(f"The loader of {name} should return Splits, not {type(splits).__name__}.")
+
+    _warn_of_float64(name, splits)
+    return splits
+
+
+def _warn_of_float64(name: str, splits: Splits) -> None:
+    """Warn of arrays that lose too much when they become float32."""
     for part in ("train", "validation", "test"):
         examples = getattr(splits, part)
         if isinstance(examples, DatasetExamples):
@@ -78,4 +90,3 @@ def call_loader(name: str, loader: Callable[[DataSource], Splits], source: DataS
         for key, array in (*list_arrays(examples.features), ("labels", examples.labels)):
             if isinstance(array, np.ndarray) and array.dtype == np.float64:
                 warn_of_rounding(f"the {part} {key or 'features'} of {name}", array)
-    return splits

@@ -12,7 +12,7 @@ import hashlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -43,8 +43,6 @@ from flobc.learning.task_api.dataset_seeds import seed_own_generators
 from flobc.learning.task_api.graph_masks import MASKS, find_mask
 from flobc.learning.task_api.task import DatasetExamples
 
-_Request = tuple[list[int], int | None]
-"""The indices of a batch in the dataset, and its seed. With None, the transforms are fixed."""
 _READS = 6
 """This many reads of an example miss a single random flip in one of 32 cases."""
 _CHECKED_EXAMPLES = 2048
@@ -53,13 +51,26 @@ _CHECKED_LABELS = 1 << 16
 """The first label check ends after this many examples, or numbers in inputs or labels: about a second of reading."""
 
 
+class _Request(NamedTuple):
+    """The indices of a batch in the dataset, and its seed. With None, the transforms are fixed."""
+
+    indices: list[int]
+    seed: int | None
+
+
 @dataclass(frozen=True)
 class DatasetBatches:
-    """Gives parts of ``examples`` as tensors for a model on ``device`` with this ``dtype`` and input ``shape``.
+    """Gives parts of a dataset as tensors. All methods raise DataError for an example that cannot be read or used.
 
-    ``validate`` gets the labels of each batch. ``seed`` is that of random transforms, or None for fixed ones. With a
-    ``window``, each image is cut to a random part of that inferer's size. ``cache`` is only for fixed transforms.
-    All methods **raise** DataError.
+    Attributes:
+        examples: Which items of which dataset.
+        device: Where the model takes its inputs.
+        shape: The shape to give each example, or None.
+        dtype: The model's dtype, to which real inputs are converted.
+        validate: Gets the labels of each batch, and raises DataError for wrong ones.
+        seed: The seed of random transforms, or None for fixed ones.
+        window: If given, each image is cut to a random part of this inferer's size.
+        cache: Keeps batches for later reads. It is only for fixed transforms.
     """
 
     examples: DatasetExamples
@@ -94,23 +105,25 @@ class DatasetBatches:
                 f"The sampler's weights of a trainer's {self.examples!r} range from {weights.min():g} to "
                 f"{weights.max():g}; give finite weights, of which none is negative and some are positive."
             )
-        generator = np.random.default_rng(
-            derive_child_seed(get_public_seed(self.seed or 0), f"sampler {next(self._steps)}")
-        )
-        return torch.split(torch.from_numpy(generator.choice(len(self), sum(sizes), p=weights / weights.sum())), sizes)
+
+        seed = derive_child_seed(get_public_seed(self.seed or 0), f"sampler {next(self._steps)}")
+        rows = np.random.default_rng(seed).choice(len(self), sum(sizes), p=weights / weights.sum())
+        return torch.split(torch.from_numpy(rows), sizes)
 
     def validate_sample(self, size: int) -> None:
         """Check the labels of a small dataset, or those of a random sample of a large one, in batches of ``size``."""
         # The last example comes first: data is often sorted by class, and the usual mistake is one class too many.
         rows = np.append(-1, np.random.default_rng(0).permutation(len(self) - 1))[:_CHECKED_EXAMPLES]
         indices = self.examples.indices[rows].tolist()
-        requests: list[_Request] = [(indices[start : start + size], start) for start in range(0, len(indices), size)]
+        requests = [_Request(indices[start : start + size], seed=start) for start in range(0, len(indices), size)]
+
         inputs = 0
         labels = 0
-        for (part, _), result in zip(requests, _read_here(_Reader(self.examples, requests)), strict=True):
+        for request, result in zip(requests, _read_here(_Reader(self.examples, requests)), strict=True):
             if isinstance(result, DataError):
                 return  # this node may lack the files of others; the one that trains on them names the example
-            batch = self._convert(result[0], part)
+            batch = self._convert(result[0], request.indices)  # checks its labels
+
             inputs += sum(tensor.numel() for tensor in list_tensors(batch.inputs))
             labels += sum(tensor.numel() for tensor in list_tensors(unwrap_labels(batch.labels)))
             if inputs >= _CHECKED_INPUTS or labels >= _CHECKED_LABELS:
@@ -118,32 +131,36 @@ class DatasetBatches:
 
     def _read_each(self, parts: Iterable[Tensor]) -> Iterator[Batch]:
         is_fixed = self.seed is None or self.examples.is_held_out
-        requests: list[_Request] = []
+        requests = []
         for part in parts:
-            indices = self.examples.indices[part.numpy()].tolist()
-            requests.append(
-                (indices, None if is_fixed else derive_child_seed(self.seed or 0, f"batch {next(self._steps)}"))
-            )
+            seed = None if is_fixed else derive_child_seed(self.seed or 0, f"batch {next(self._steps)}")
+            requests.append(_Request(self.examples.indices[part.numpy()].tolist(), seed))
+
         generator = build_generator(self.seed or 0)
-        is_empty = bool(requests)
+        has_yielded = False
         for batch in self._load(requests):
             if batch.mask is None or len(batch):  # the mean loss of no nodes is NaN
-                is_empty = False
+                has_yielded = True
                 yield batch if self.window is None else _cut_window(batch, self.window, generator)
-        if is_empty:
+
+        if requests and not has_yielded:
             raise DataError(f"No node of {self.examples!r} is in a {MASKS[self.examples.part]}; give each graph one.")
 
     def _load(self, requests: Sequence[_Request]) -> Iterator[Batch]:
+        """Yield the batches of all requests in order, from the cache if it has them."""
         # All parts of one dataset share their ``split_item``, and unlike the dataset it can always be hashed.
-        keys = [(self.examples.split_item, self.device, self.dtype, *indices) for indices, _ in requests]
-        known = [None if self.cache is None else self.cache.get(key) for key in keys]
-        reads = _read_all(self.examples, [each for each, kept in zip(requests, known, strict=True) if kept is None])
-        for (indices, _), key, kept in zip(requests, keys, known, strict=True):
-            if kept is not None:
-                yield from map(copy_batch, kept)
+        keys = [(self.examples.split_item, self.device, self.dtype, *request.indices) for request in requests]
+        hits = [None if self.cache is None else self.cache.get(key) for key in keys]
+        misses = [request for request, hit in zip(requests, hits, strict=True) if hit is None]
+        reads = _read_all(self.examples, misses)
+
+        for request, key, hit in zip(requests, keys, hits, strict=True):
+            if hit is not None:
+                yield from map(copy_batch, hit)
                 continue
-            collated = next(reads)
-            parts = [indices] if len(collated) == 1 else [[index] for index in indices]
+
+            collated = next(reads)  # one batch, or one for each example if their sizes differ
+            parts = [request.indices] if len(collated) == 1 else [[index] for index in request.indices]
             batches = list(map(self._convert, collated, parts))
             if self.cache is not None:
                 self.cache.put(key, batches, len(requests))
@@ -156,9 +173,10 @@ class DatasetBatches:
         transforms of all later ones.
         """
         indices = self.examples.indices.tolist()
-        plain = _read_all(self.examples, [([index], 0) for index in indices])
+        plain = _read_all(self.examples, [_Request([index], seed=0) for index in indices])
         seeds = [derive_child_seed(0, f"{salt.hex()} {_compute_digest(self.examples, each)}") for [each] in plain]
-        requests: list[_Request] = [([index], seed) for index, seed in zip(indices, seeds, strict=True)]
+
+        requests = [_Request([index], seed) for index, seed in zip(indices, seeds, strict=True)]
         for index, seed, [collated] in zip(indices, seeds, _read_all(self.examples, requests), strict=True):
             yield self._convert(collated, [index]), seed
 
@@ -166,6 +184,7 @@ class DatasetBatches:
         inputs, labels = map_tensors(self.examples.split_item(collated), lambda tensor: tensor.as_subclass(Tensor))
         if isinstance(inputs, Tensor) and self.shape is not None:
             inputs = inputs.reshape(len(inputs), *self.shape)
+
         nodes = find_mask(inputs, labels, self.examples.part)
         moved = map_tensors(inputs, self._move)
         if nodes is None:
@@ -179,6 +198,7 @@ class DatasetBatches:
             if self.validate is not None and numbers.numel():
                 _validate_naming(self.validate, numbers, self.examples, indices)
             return numbers.to(self.device)
+
         if not list_tensors(labels):
             raise DataError(
                 f"The labels of a batch should be tensors of numbers, but are a {type(labels).__name__} without any; "
@@ -193,22 +213,35 @@ class DatasetBatches:
 
 
 def _only_stacks(examples: DatasetExamples) -> bool:
+    """Return whether the ``collate_fn`` is torch's or MONAI's default, neither of which pads."""
     collate_fn = default_collate if examples.loader is None else examples.loader.collate_fn
     return getattr(collate_fn, "__name__", "") in ("default_collate", "list_data_collate")
 
 
 def has_random_transforms(examples: DatasetExamples) -> bool:
-    """Return whether the first example changes with the seed. **Raises** DataError."""
-    reads = _read_all(examples, [([int(examples.indices[0])], seed) for seed in range(_READS)])
+    """Return whether the first example changes with the seed.
+
+    Raises:
+        DataError: It cannot be read.
+    """
+    first = int(examples.indices[0])
+    reads = _read_all(examples, [_Request([first], seed) for seed in range(_READS)])
     return len({_compute_digest(examples, each) for [each] in reads}) > 1
 
 
 def is_repeatable(examples: DatasetExamples) -> bool:
-    """Return whether each example is the same in repeated reads with one seed. **Raises** DataError."""
+    """Return whether each example is the same in repeated reads with one seed.
+
+    Raises:
+        DataError: One cannot be read.
+    """
     for seed, index in enumerate(examples.indices.tolist()):
-        # Single requests use no workers, whose copies of a generator would all begin in the same state.
-        reads = (each for _ in range(_READS) for [each] in _read_all(examples, [([index], seed)]))
-        if len({_compute_digest(examples, each) for each in reads}) > 1:
+        digests = set()
+        for _ in range(_READS):
+            # Single requests use no workers, whose copies of a generator would all begin in the same state.
+            [[collated]] = _read_all(examples, [_Request([index], seed)])
+            digests.add(_compute_digest(examples, collated))
+        if len(digests) > 1:
             return False
     return True
 
@@ -239,6 +272,7 @@ def _cut_window(batch: Batch, inferer: Inferer, generator: torch.Generator) -> B
     """Return one of the inferer's windows. The gradient of a whole scan would keep the activations of all windows."""
     if not (isinstance(batch.inputs, Tensor) and isinstance(batch.labels, Tensor)):
         return replace(batch, inferer=inferer)
+
     sizes = batch.inputs.shape[2:]
     given: Any = getattr(inferer, "roi_size", ())
     widths = [given] * len(sizes) if isinstance(given, int) else given
@@ -248,13 +282,16 @@ def _cut_window(batch: Batch, inferer: Inferer, generator: torch.Generator) -> B
             width = wanted if wanted and 0 < wanted < size else size
             start = int(torch.randint(size - width + 1, (), generator=generator))
             window.append(slice(start, start + width))
+
     return replace(batch, inputs=batch.inputs[tuple(window)], labels=batch.labels[tuple(window)], inferer=inferer)
 
 
 def _read_all(examples: DatasetExamples, requests: Sequence[_Request]) -> Iterator[list[Any]]:
+    """Yield the collated batches of each request, from workers if the user's ``DataLoader`` has some."""
     reader = _Reader(examples, requests)
     uses_workers = examples.loader is not None and examples.loader.num_workers and len(requests) > 1
-    for result in _start_workers(reader, examples.loader) if uses_workers else _read_here(reader):
+    results = _start_workers(reader, examples.loader) if uses_workers else _read_here(reader)
+    for result in results:
         if isinstance(result, DataError):
             raise result
         yield result
@@ -268,13 +305,21 @@ def _read_here(reader: _Reader) -> Iterator[list[Any] | DataError]:
 
 
 def _start_workers(reader: _Reader, given: DataLoader[Any]) -> Iterator[list[Any] | DataError]:
-    options = ("num_workers", "worker_init_fn", "prefetch_factor", "multiprocessing_context", "timeout")
-    loader = DataLoader(reader, batch_size=None, collate_fn=_keep, **{name: getattr(given, name) for name in options})
+    loader = DataLoader(
+        reader,
+        batch_size=None,
+        collate_fn=_leave_unchanged,
+        num_workers=given.num_workers,
+        worker_init_fn=given.worker_init_fn,
+        prefetch_factor=given.prefetch_factor,
+        multiprocessing_context=given.multiprocessing_context,
+        timeout=given.timeout,
+    )
     with own_randomness(0):  # no other thread is inside the dataset while the workers get their copies
         return iter(loader)
 
 
-def _keep(result: Any) -> Any:
+def _leave_unchanged(result: Any) -> Any:
     return result
 
 
@@ -301,7 +346,8 @@ class _Reader(Dataset[list[Any] | DataError]):
                     batch = self._collate(self._read(indices, seed), indices)
                 validate_still_secret(seed)
                 return [batch]
-            items = [self._read([each], each)[0] for each in indices]
+
+            items = [self._read([each], seed=each)[0] for each in indices]
             # Whole scans differ in size. Trying to collate them would make MONAI write their pixels to the log.
             if self._joins_sizes or len(set(map(_get_shapes, items))) == 1:
                 return [self._collate(items, indices)]

@@ -96,7 +96,8 @@ class RandomStream:
 
         Other threads wait until the block ends. The thread inside the block may call ``drawing`` again.
 
-        **Raises** DataError if the sequence is secret, and the block has made it public.
+        Raises:
+            DataError: The sequence is secret, and the block has made it public.
         """
         with GENERATOR_LOCK:
             before = GeneratorStates.read()
@@ -105,9 +106,11 @@ class RandomStream:
                     seed_defaults(self._seed)
                 else:
                     self._states.write()
+
                 # A forward pass that sets the same seed in each step must not get the same noise in each.
                 with mixing_seeds(separate_seed(self._seed, f"block/{next(self._blocks)}")):
                     yield
+
                 validate_still_secret(self._seed)
                 self._states = GeneratorStates.read()
             finally:
@@ -136,8 +139,12 @@ def seeding_dropout(module: nn.Module, seed: int) -> Iterator[None]:
     def begin(*_: object) -> None:
         if torch.compiler.is_compiling():  # compiled code cannot change generators, so its masks are secret
             return
-        number = numbers.setdefault(hash(torch.get_rng_state().numpy().tobytes()), len(numbers))
+
+        # Only the order in which the secret states appear is used, so the masks reveal nothing about them.
+        state_hash = hash(torch.get_rng_state().numpy().tobytes())
+        number = numbers.setdefault(state_hash, len(numbers))
         torch.rand((), device="cpu")  # so that the next layer finds another state
+
         for index, generator in enumerate(list_torch_generators()):
             saved.append((generator, generator.get_state()))
             generator.manual_seed(derive_public_seed(seed, f"dropout/{number}/{index}"))

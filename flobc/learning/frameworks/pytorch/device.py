@@ -25,7 +25,8 @@ def set_device(name: str) -> None:
     Results are bit-identical only between devices of one family. For a run that must be repeatable elsewhere, use
     ``cpu``, the default.
 
-    **Raises** UsageError for a GPU that does not exist.
+    Raises:
+        UsageError: The GPU does not exist.
     """
     global _chosen  # noqa: PLW0603 - a setting of the process, like torch's own
     if name.startswith("cuda"):
@@ -35,7 +36,8 @@ def set_device(name: str) -> None:
 
 def list_device_variables() -> dict[str, str]:
     """Return the variables with which a child process sees only this process's GPU, if that was chosen by number."""
-    if not (number := _chosen.partition(":")[2]):
+    number = _chosen.partition(":")[2]
+    if not number:
         return {}
     visible = os.environ.get("CUDA_VISIBLE_DEVICES")
     return {"CUDA_VISIBLE_DEVICES": visible.split(",")[int(number)] if visible else number}
@@ -58,10 +60,12 @@ def _find_device(name: str) -> torch.device:
     count = torch.cuda.device_count() if name != "cpu" and torch.cuda.is_available() else 0
     if not (count or name.startswith("cuda")):
         return torch.device("cpu")
+
     index = int(name.partition(":")[2] or 0)
     if index >= count:
         found = f"no GPU after cuda:{count - 1}; name another" if count else "no GPU here; use cpu or auto"
         raise UsageError(f"The device {name} was requested, but torch finds {found}.")
+
     torch.backends.cudnn.deterministic = True
     torch.backends.cudnn.benchmark = False
     torch.cuda.init()  # type: ignore[no-untyped-call]  # only then do its generators exist, and get seeds

@@ -41,30 +41,35 @@ def _list_linear_layers(module: nn.Module) -> Iterator[nn.Module]:
 
 
 class _DistinctTokens:
-    """The hooks. ``_kept``, (N,), has the distinct tokens' flat positions, and ``_sources``, (B, T), indexes them."""
+    """The hooks: ``find`` runs before the model, ``gather`` before each linear layer, and ``spread`` after it."""
 
     def __init__(self) -> None:
-        self._kept = torch.empty(0)
-        self._sources: Tensor | None = None
-        self._spreading: Tensor | None = None
+        self._distinct = torch.empty(0)  # (N,): the flat positions of the distinct tokens
+        self._sources: Tensor | None = None  # (B, T): which of them each position equals; None if too few repeat
+        self._spreading: Tensor | None = None  # the same, if the running layer gets only distinct tokens
 
     def find(self, _module: nn.Module, _arguments: Any, inputs: dict[str, Any]) -> None:
         tokens = inputs["input_ids"]
-        is_kept = inputs["attention_mask"] != 0
-        shared = int(((tokens == tokens[0]) & is_kept).all(0).cumprod(0).sum())
-        is_kept[1:, :shared] = False
-        sources = is_kept.flatten().cumsum(0).view_as(tokens) - 1  # padding repeats the token before it
-        sources[1:, :shared] = sources[0, :shared]
-        self._kept = is_kept.flatten().nonzero()[:, 0]
-        self._sources = sources if len(self._kept) <= _LARGEST_SHARE * tokens.numel() else None
+        is_distinct = inputs["attention_mask"] != 0
+        is_common = ((tokens == tokens[0]) & is_distinct).all(0)
+        prefix = int(is_common.cumprod(0).sum())  # the length of the beginning that all chats share
+        is_distinct[1:, :prefix] = False
+
+        sources = is_distinct.flatten().cumsum(0).view_as(tokens) - 1  # padding repeats the token before it
+        sources[1:, :prefix] = sources[0, :prefix]
+
+        self._distinct = is_distinct.flatten().nonzero()[:, 0]
+        self._sources = sources if len(self._distinct) <= _LARGEST_SHARE * tokens.numel() else None
 
     def gather(self, _layer: nn.Module, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
         self._spreading = None
         # The head gets only the last positions, and an expert only some tokens.
         if self._sources is None or len(arguments) != 1 or arguments[0].shape[:-1] != self._sources.shape:
             return arguments
+
         self._spreading = self._sources
-        return (arguments[0].flatten(0, 1).index_select(0, self._kept.to(arguments[0].device))[None],)
+        states = arguments[0].flatten(0, 1)
+        return (states.index_select(0, self._distinct.to(states.device))[None],)
 
     def spread(self, _layer: nn.Module, _arguments: Any, output: Tensor) -> Tensor:
         if self._spreading is None:

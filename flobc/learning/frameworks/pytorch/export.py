@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped]
 import torch
@@ -55,13 +55,26 @@ Rebuild = Callable[[], "ModelExporter"]
 """Imports the task in a new process, and returns its exporter."""
 
 
-def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
-    """Return a newly built module with the values of the chain's model, ``vector``.
+@dataclass(frozen=True, eq=False)
+class _Rehearsed:
+    """The moved model of a rehearsal, and the outputs that a new process must compute with it."""
 
-    **Raises** UsageError if a tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
+    model: ModelSpec
+    vector: Vector
+    run: Run
+    expected: Behaviour
+
+
+def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Module:
+    """Give a newly built module the values of the chain's model, ``vector``, and return it in evaluation mode.
+
+    Raises:
+        UsageError: A tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
     """
     tensors = {name: tensor for name, tensor in module.state_dict(keep_vars=True).items() if isinstance(tensor, Tensor)}
-    for tensor in (each for each in spec.tensors if not each.name.startswith(DIGEST_PREFIXES)):
+    for tensor in spec.tensors:
+        if tensor.name.startswith(DIGEST_PREFIXES):
+            continue
         if tensor.name not in tensors:
             raise UsageError(f"This model lacks the tensor {tensor.name} of the chain's model; use the chain's model.")
         if tensor.kind == "frozen" and compute_digest(tensors[tensor.name]) != tensor.digest:
@@ -69,6 +82,7 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
                 f"The frozen tensor {tensor.name} has other values here than on the chain; use the weights with "
                 "which the chain was created."
             )
+
     with torch.no_grad():
         for tensor, start, stop in place_tensors(spec.tensors):
             view = view_as_floats(tensors[tensor.name])
@@ -83,7 +97,18 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
 
 @dataclass(frozen=True)
 class ModelExporter:
-    """Restores and exports the models of the task ``name``, and rehearses the export."""
+    """Restores and exports the models of a task, and rehearses the export.
+
+    Attributes:
+        name: The task's name, for messages.
+        factory: Builds its modules.
+        feeds_labels: Whether the module also gets the labels.
+        load_few: Returns a few examples, with which outputs are compared.
+        open_few: Turns them into a batch for a module.
+        find_tokenizer: Returns the tokenizer to export, or None for that of the pretrained model.
+        get_used_tokenizer: Returns the tokenizer that the task's loader has used, or None.
+        release_modules: Frees the task's modules, before the exported folder is loaded.
+    """
 
     name: str
     factory: ModelFactory
@@ -92,7 +117,6 @@ class ModelExporter:
     open_few: Callable[[Examples, nn.Module], Batch]
     find_tokenizer: Callable[[], Any]
     get_used_tokenizer: Callable[[], Any]
-    """Returns the tokenizer that the task's loader has used, or None."""
     release_modules: Callable[[], None]
 
     def digest_files(self, module: nn.Module) -> tuple[tuple[str, bytes], ...]:
@@ -116,32 +140,50 @@ class ModelExporter:
         return encode_state(self._restore_shared(vector, model).state_dict())
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write a certified model into a folder, and check a transformers model there. **Raises** UsageError."""
+        """Write a certified model into a folder, and check a transformers model there.
+
+        Raises:
+            UsageError: The folder loads as another model, or has other files than the chain certifies.
+            DataError: It cannot be written.
+        """
         module = self._restore_shared(vector, model)
         if not is_of_transformers(module):
             _save_other(module, directory)
             return
+
         run = self._choose_run(module)
         with self._explaining_export():
             expected = observe(module, run)
             saved = self._save_model(module, directory)
-            del module
+            del module  # so that the process never holds two models
             self.release_modules()
             check_folder(saved, run, expected)
-        if (name := find_other_file(directory, model)) is not None:
-            raise UsageError(describe_other_file(name))
+
+        other = find_other_file(directory, model)
+        if other is not None:
+            raise UsageError(describe_other_file(other))
 
     def _save_model(self, module: nn.Module, directory: Path) -> SavedModel:
         return save_model(module, directory, self.find_tokenizer(), partial(self.factory.build, 0))
 
     def rehearse(self, model: ModelSpec, info: ModelInfo, rebuild: Rebuild | None) -> bool:
-        """Rehearse the export, and return whether that was possible here. **Raises** UsageError if it fails."""
+        """Rehearse the export, and return whether that was possible here.
+
+        Args:
+            model: The model's tensors, as the genesis lists them.
+            info: The same, as the task lists them.
+            rebuild: Returns the exporter in a new process. Without it, only this process is checked.
+
+        Raises:
+            UsageError: The export fails, or a new process builds another model.
+        """
         with ExitStack() as cleanup:
             return self._rehearse(model, info, rebuild, cleanup)
 
     def _rehearse(self, model: ModelSpec, info: ModelInfo, rebuild: Rebuild | None, cleanup: ExitStack) -> bool:
         module = self.factory.build(seed=0)
         cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
+
         run = None
         try:
             run = self._choose_run(module)
@@ -152,6 +194,7 @@ class ModelExporter:
             logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
             return False
         vector = read_vector(module, info)
+
         with tempfile.TemporaryDirectory() as folder:
             with self._explaining_export():
                 if is_of_transformers(module):
@@ -159,13 +202,14 @@ class ModelExporter:
                     self._warn_if_converted(Path(folder), model, vector)
                 else:
                     check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
-                del module
+                del module  # the check builds a second one
                 self.factory.release()
                 check(run, expected)
             self._check_tokenizer(Path(folder))
+
         if rebuild:
             self.factory.release()
-            self._check_in_new_process(rebuild, (model, vector, run, expected))
+            self._check_in_new_process(rebuild, _Rehearsed(model, vector, run, expected))
         return True
 
     def _warn_if_converted(self, folder: Path, model: ModelSpec, vector: Vector) -> None:
@@ -175,11 +219,12 @@ class ModelExporter:
             logger.warning(
                 "flobc verify will confirm only the vector in an exported folder of %s, because the model's library "
                 "converts tensors when it saves them (%s); give auditors the chain too, or choose another adapter.",
-                *(self.name, error),
+                self.name,
+                error,
             )
 
     def _check_tokenizer(self, folder: Path) -> None:
-        """Check that an exported tokenizer is the one that the loader has used. **Raises** UsageError."""
+        """Check that an exported tokenizer is the one that the loader has used."""
         used = self.get_used_tokenizer()
         if used is None or not (folder / "tokenizer_config.json").exists():
             return
@@ -201,22 +246,25 @@ class ModelExporter:
                 if not torch.equal(get_local(state[name]).cpu(), tensor):  # an expanded tensor cannot be written to
                     get_local(state[name]).copy_(tensor)
             difference = expected.describe_difference(observe(module, run))
+
         if difference:
             logger.warning(
                 "An export of %s will be incomplete: if a new module loads it, %s. Keep random constants in the state "
                 "dict with register_buffer, or draw them with a fixed seed.",
-                *(self.name, difference),
+                self.name,
+                difference,
             )
 
-    def _check_in_new_process(self, rebuild: Rebuild, job: tuple[Any, ...]) -> None:
+    def _check_in_new_process(self, rebuild: Rebuild, rehearsed: _Rehearsed) -> None:
         try:
             with ProcessPool(1) as pool:
                 difference = pool.call(
-                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(rebuild), cloudpickle.dumps(job)
+                    _compare_rebuilt, str(get_device()), cloudpickle.dumps(rebuild), cloudpickle.dumps(rehearsed)
                 )
         except Exception as error:  # the user's own code may raise anything
             logger.warning("A new process cannot build %s, so its export may fail (%s).", self.name, error)
             return
+
         if difference:
             raise UsageError(
                 f"The model of {self.name} cannot be exported or shared: in a new process, {difference}. Seed what "
@@ -237,7 +285,7 @@ class ModelExporter:
             ) from error
 
     def _choose_run(self, module: nn.Module) -> Run:
-        """Return how to compute outputs: from the task's examples, or else from random ones. **Raises** DataError."""
+        """Return how to compute outputs: from the task's examples, or for a transformers model from random ones."""
         device = find_device(place_module(module))
         try:
             batch = self.open_few(self.load_few(), module)
@@ -245,11 +293,11 @@ class ModelExporter:
             if not is_of_transformers(module):
                 raise
             inputs = {name: each.to(device) for name, each in build_probe_inputs(module).items()}
-            return partial(_run, Batch(inputs, torch.empty(0)), False)
-        return partial(_run, batch, self.feeds_labels)
+            return partial(_run, Batch(inputs, torch.empty(0)), feeds_labels=False)
+        return partial(_run, batch, feeds_labels=self.feeds_labels)
 
 
-def _run(batch: Batch, feeds_labels: bool, module: nn.Module) -> Any:
+def _run(batch: Batch, module: nn.Module, *, feeds_labels: bool) -> Any:
     """Return a module's outputs. It gets a copy of the batch, because some modules write to their inputs."""
     return copy.deepcopy(batch).feed(place_module(module), feeds_labels)
 
@@ -281,16 +329,19 @@ def _compare_rebuilt(device: str, rebuild: bytes, job: bytes) -> str | None:
     """In a new process, return how the task's model differs from the expected one."""
     logging.disable(logging.WARNING)  # the first process has given the same warnings
     set_device(device)
+
     exporter: ModelExporter = cloudpickle.loads(rebuild)()
     with suppress(DataError):
         exporter.load_few()  # a builder may use what the loader has found
-    model, vector, run, expected = cloudpickle.loads(job)  # only now, because it may hold classes of the task's code
+    rehearsed: _Rehearsed = cloudpickle.loads(job)  # only now, because it may hold classes of the task's code
+
     module = exporter.factory.build(seed=0)
     try:
-        restore_module(module, model, vector)
+        restore_module(module, rehearsed.model, rehearsed.vector)
     except UsageError as error:
-        return "t" + str(error).partition(";")[0][1:]
-    return cast(Behaviour, expected).describe_difference(observe(module, run))
+        problem = str(error).partition(";")[0]  # without its advice, to continue the caller's sentence
+        return problem[0].lower() + problem[1:]
+    return rehearsed.expected.describe_difference(observe(module, rehearsed.run))
 
 
 def _size_layers(module: nn.Module, spec: ModelSpec) -> None:
@@ -307,13 +358,11 @@ def encode_state(state: Mapping[str, Any]) -> bytes:
     """Return a state dict as a safetensors file. A tied tensor appears under each of its names."""
     from safetensors.torch import save  # noqa: PLC0415 - not needed to learn
 
-    return save(
-        {
-            name: get_local(tensor).to("cpu", copy=True).contiguous()
-            for name, tensor in state.items()
-            if isinstance(tensor, Tensor)
-        }
-    )
+    tensors = {}
+    for name, value in state.items():
+        if isinstance(value, Tensor):
+            tensors[name] = get_local(value).to("cpu", copy=True).contiguous()
+    return save(tensors)
 
 
 def _save_other(module: nn.Module, directory: Path) -> None:

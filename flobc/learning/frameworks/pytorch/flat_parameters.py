@@ -28,43 +28,74 @@ class Converted(NamedTuple):
     gradient: Tensor
 
 
+class _View(NamedTuple):
+    """A tensor that is a view of the flat vector, as long as its data has this address."""
+
+    tensor: Tensor
+    view: Tensor
+    address: int
+
+
+class _Buffer(NamedTuple):
+    """A tensor without gradient in the vector. Its layer may assign another tensor to the attribute ``name``."""
+
+    layer: nn.Module
+    name: str
+    tensor: Tensor
+    view: Tensor
+
+
 class FlatModule:
     """A module whose tensors are views of one flat vector, so that loading and reading the vector takes a single copy.
-
-    ``flat`` is the vector, and ``gradient`` its gradient. ``trained`` and ``gradients`` are the parts of ``flat`` and
-    ``gradient`` that belong to learnt tensors. ``size`` counts the numbers of all tensors, frozen ones included.
 
     Tensors of another dtype or device, and sharded ones, cannot be views (:class:`Converted`). The vector holds
     copies. Before each step, the values of weights are rounded to the tensor's dtype and copied into the module.
     Running statistics are copied before the first step, and back after the last one, because the module changes them.
+
+    Args:
+        module: A newly built module, which this object takes over.
+        info: Its tensors, and their places in the vector.
+        traits: What the trial step has shown about it.
+        frozen: The frozen tensors on this device, by name. The first replica adds its own, and later ones share them.
+
+    Attributes:
+        flat: The vector, float32 of shape (D,).
+        gradient: Its gradient, of the same shape.
+        trained: The parts of ``flat`` that an optimizer changes.
+        gradients: The same parts of ``gradient``.
+        gradient_views: Each weight that is a view, with its part of ``gradient``.
+        converted: The tensors of the vector that are not views.
+        dtype: The type in which the module computes.
+        size: The number of elements in all tensors, frozen ones included.
+        recomputes: As in ``ModelTraits``.
     """
 
     def __init__(self, module: nn.Module, info: ModelInfo, traits: ModelTraits, frozen: dict[str, Tensor]) -> None:
-        """Build a replica. The first replica adds its frozen tensors to ``frozen``.
-
-        Later replicas share these tensors.
-        """
         self.module = place_module(module)
-        device = find_device(module)
+        self.size = info.total_size
+        self.recomputes = traits.recomputes
         self._sharded = list_sharded(module)
         self._stream: RandomStream | None = None
-        self.recomputes = traits.recomputes
+
+        device = find_device(module)
         self.flat = torch.empty(info.size, dtype=torch.float32, device=device)
         self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
         self._host = self.flat.numpy() if device.type == "cpu" else None
-        self._views: list[tuple[Tensor, Tensor, int]] = []
+        runs = _find_trained_runs(info, traits.moving)
+        self.trained = [self.flat[start:stop] for start, stop in runs]
+        self.gradients = [self.gradient[start:stop] for start, stop in runs]
+
+        # ``_attach`` and ``_share`` fill these lists.
+        self._views: list[_View] = []
         self.gradient_views: list[tuple[Tensor, Tensor]] = []
-        self._buffers: list[tuple[nn.Module, str, Tensor, Tensor]] = []
+        self._buffers: list[_Buffer] = []
         self.converted: list[Converted] = []
         self._shared: list[TensorInfo] = []
         lasting = [*self._attach(info), *self._share(info, frozen)]
         self._rounded = [item for item in self.converted if item.tensor.requires_grad]
+
         self._state = ModuleState(self.module, lasting)
         self.dtype = find_dtype(self.module)
-        runs = _find_trained_runs(info, traits.moving)
-        self.trained = [self.flat[start:stop] for start, stop in runs]
-        self.gradients = [self.gradient[start:stop] for start, stop in runs]
-        self.size = info.total_size
         if self.size >= LARGE_MODEL:
             gc.collect()  # modules of trial steps are garbage now, and refer to themselves
 
@@ -80,17 +111,19 @@ class FlatModule:
                 view = self.flat[start:stop].view(tensor.shape)
                 view.copy_(view_as_floats(attribute))
                 gradient = self.gradient[start:stop].view(tensor.shape)
+
                 if not self._can_view(attribute):
                     self.converted.append(Converted(attribute, view, gradient))
                 else:
                     # Set ``data`` instead of replacing the tensor, so that tied tensors stay tied.
                     attribute.data = view
-                    self._views.append((attribute, view, view.data_ptr()))
+                    self._views.append(_View(attribute, view, view.data_ptr()))
                     if attribute.requires_grad:
                         self.gradient_views.append((attribute, gradient))
+
                 if not attribute.requires_grad:
                     owner, _, leaf = tensor.name.rpartition(".")
-                    self._buffers.append((self.module.get_submodule(owner), leaf, attribute, view))
+                    self._buffers.append(_Buffer(self.module.get_submodule(owner), leaf, attribute, view))
                 yield attribute
 
     def _can_view(self, tensor: Tensor) -> bool:
@@ -103,9 +136,11 @@ class FlatModule:
         """
         state = self.module.state_dict(keep_vars=True)
         for tensor in info.tensors:
-            shared = state[tensor.name] if tensor.kind == "frozen" else None
+            if tensor.kind != "frozen":
+                continue
+            shared = state[tensor.name]
             is_weight = isinstance(shared, nn.Parameter) and shared.numel() > 1  # a single number may be a counter
-            if shared is not None and (shared.is_floating_point() or is_weight):
+            if shared.is_floating_point() or is_weight:
                 if not is_distributed(shared):
                     shared.data = frozen.setdefault(tensor.name, shared.data)
                 self._shared.append(tensor)
@@ -114,8 +149,13 @@ class FlatModule:
     def find_changed(self, *, only_buffers: bool = False) -> str | None:
         """Return the name of a shared tensor that no longer matches its digest in the genesis, or None."""
         state = self.module.state_dict(keep_vars=True)
-        checked = (each for each in self._shared if not (only_buffers and isinstance(state[each.name], nn.Parameter)))
-        return next((each.name for each in checked if compute_digest(state[each.name]) != each.digest), None)
+        for shared in self._shared:
+            tensor = state[shared.name]
+            if only_buffers and isinstance(tensor, nn.Parameter):
+                continue
+            if compute_digest(tensor) != shared.digest:
+                return shared.name
+        return None
 
     def load(self, vector: Vector, seed: int = 0) -> None:
         """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""
@@ -129,6 +169,7 @@ class FlatModule:
             part.reshard()  # after a pass without gradient, FSDP2 would compute with its gathered copy again
         self._state.restore(seed)
         self._keep_views()
+
         if self._host is not None:
             np.copyto(self._host, vector)
         else:
@@ -161,6 +202,7 @@ class FlatModule:
                 attribute = getattr(owner, leaf)
                 if attribute is not buffer or not self._can_view(attribute):  # reassigned, or not a view
                     view.copy_(view_as_floats(attribute))
+
         if self._host is not None:
             return self._host.copy()
         return self.flat.cpu().numpy()

@@ -44,7 +44,17 @@ _BASE_FOLDER = "base"
 
 @dataclass(frozen=True)
 class SavedModel:
-    """A written folder, and the class, name and configuration of its base. ``options`` give the base's precision."""
+    """A written folder, and what is needed to load its model again.
+
+    Attributes:
+        directory: The folder.
+        kind: The class of the base model.
+        name: The base's name on the hub or its absolute path. It is empty for a model that code has built.
+        config: A copy of the base's configuration.
+        options: The arguments of ``from_pretrained`` that give the base its precision.
+        has_adapter: Whether the folder holds a peft adapter.
+        base_files: The base's files in the folder. There are none if the adapter only names its base.
+    """
 
     directory: Path
     kind: Any
@@ -71,21 +81,32 @@ def save_model(
 ) -> SavedModel:
     """Write a transformers or peft model, with the files of :func:`digest_files`.
 
-    ``build_first`` returns the untrained module. Adapters that change their base need it. **Raises** UsageError.
+    Args:
+        module: The trained model.
+        directory: An existing folder, which gets the files.
+        tokenizer: Its tokenizer or processor. The default is that of the pretrained model.
+        build_first: Returns the untrained module. Adapters that change their base need it.
+
+    Raises:
+        UsageError: The model has several adapters, or needs ``build_first``. Its text is a part of a sentence.
     """
     base = _get_base(module)
     name = _name_base(base)
     with quietly():
         if has_adapter(module):
             _save_adapter(module, build_first, directory)
+
         before = set(directory.glob("*"))
-        if not (has_adapter(module) and name and base.can_generate()):
+        is_adapter_alone = has_adapter(module) and name and base.can_generate()
+        if not is_adapter_alone:
             plain = _remove_adapter(module, build_first)
             # transformers would report the encoding as an unknown tensor; the manifest has it.
             state = {key: value for key, value in plain.state_dict().items() if key != ENCODING}
             plain.save_pretrained(directory, state_dict=state)
         base_files = tuple(set(directory.iterdir()) - before)
+
         _save_files(module, tokenizer, directory)
+
     config = copy.deepcopy(base.config)
     options = {"dtype": base.dtype}
     if hasattr(config, "quantization_config"):  # in a configuration, it would say that the checkpoint is quantized
@@ -116,6 +137,7 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
         return
     if build_first is None:
         raise UsageError("its adapter has changed the base model, and its first values are unknown")
+
     # peft subtracts the first adapter from the trained one. The result is plain LoRA for the unchanged base.
     first = build_first()
     first.active_peft_config.init_lora_weights = True
@@ -136,31 +158,42 @@ def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
 
 def _save_files(module: Any, tokenizer: Any, directory: Path) -> None:
     """Write tokenizer and adapter configuration in a form that does not depend on the process or on earlier calls."""
-    base = _get_base(module)
-    preprocessor = _load_preprocessor(base) if tokenizer is None else copy.deepcopy(tokenizer)
+    preprocessor = _load_preprocessor(_get_base(module)) if tokenizer is None else copy.deepcopy(tokenizer)
     if preprocessor is not None:
-        inner = getattr(preprocessor, "tokenizer", preprocessor)
-        if getattr(inner, "pad_token", "") is None:
-            inner.pad_token = inner.eos_token
-        if hasattr(inner, "backend_tokenizer"):  # it would save the arguments of its last call
-            inner.backend_tokenizer.no_padding()
-            inner.backend_tokenizer.no_truncation()
-        preprocessor.save_pretrained(directory)
+        _save_preprocessor(preprocessor, directory)
     if has_adapter(module) and not _changes_base(module):
-        config = copy.copy(module.active_peft_config)
-        for key, value in vars(module.active_peft_config).items():
-            if isinstance(value, set) or (key in ("target_modules", "modules_to_save") and isinstance(value, list)):
-                setattr(config, key, sorted(set(value)))
-        config.inference_mode = True
-        config.base_model_name_or_path = _name_base(base) or None
-        mapping = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}
-        config.save_pretrained(directory, auto_mapping_dict=None if config.task_type else mapping)
+        _save_adapter_config(module, directory)
+
+
+def _save_preprocessor(preprocessor: Any, directory: Path) -> None:
+    tokenizer = getattr(preprocessor, "tokenizer", preprocessor)
+    if getattr(tokenizer, "pad_token", "") is None:
+        tokenizer.pad_token = tokenizer.eos_token
+    if hasattr(tokenizer, "backend_tokenizer"):  # it would save the arguments of its last call
+        tokenizer.backend_tokenizer.no_padding()
+        tokenizer.backend_tokenizer.no_truncation()
+    preprocessor.save_pretrained(directory)
+
+
+def _save_adapter_config(module: Any, directory: Path) -> None:
+    config = copy.copy(module.active_peft_config)
+    for key, value in vars(module.active_peft_config).items():
+        # The order of a set differs from process to process.
+        if isinstance(value, set) or (key in ("target_modules", "modules_to_save") and isinstance(value, list)):
+            setattr(config, key, sorted(set(value)))
+
+    base = _get_base(module)
+    config.inference_mode = True
+    config.base_model_name_or_path = _name_base(base) or None
+    mapping = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}
+    config.save_pretrained(directory, auto_mapping_dict=None if config.task_type else mapping)
 
 
 def _load_preprocessor(base: Any) -> Any:
     """Return the tokenizer, image processor or processor of the pretrained model, or None."""
     if not base.name_or_path:
         return None
+
     options = {"revision": getattr(base.config, REVISION, None)}
     try:
         if base.main_input_name == "input_ids":
@@ -173,37 +206,52 @@ def _load_preprocessor(base: Any) -> Any:
 
 
 def check_folder(saved: SavedModel, run: Run, expected: Behaviour) -> None:
-    """Find the calls that load the folder with the ``expected`` outputs, and begin the model card with them.
+    """Find the calls that load the folder with the right outputs, and begin the model card with them.
 
-    **Raises** UsageError if there are none. Its text is the reason, as part of a sentence.
+    Args:
+        saved: The result of :func:`save_model`. The base's files may be moved to a subfolder.
+        run: Returns a loaded model's outputs for a few examples.
+        expected: What the chain's model returned for them.
+
+    Raises:
+        UsageError: There are no such calls. Its text is the reason, as part of a sentence.
     """
-    directory = saved.directory
-    inner = directory / _BASE_FOLDER
 
     def find_problem(name: str | Path, *, with_peft: bool = True, **options: Any) -> str | None:
         return _find_problem(lambda: _load(saved, str(name), options, with_peft=with_peft), run, expected)
 
     usage = _show_loading(saved, "folder", {}, with_peft=False)
     if saved.has_adapter and saved.name:
-        options = {**saved.options, "revision": getattr(saved.config, REVISION, None)}
-        if saved.base_files or find_problem(saved.name, **options):
-            if problem := find_problem(saved.name, config=saved.config, ignore_mismatched_sizes=True, **options):
-                raise UsageError(f"if peft loads the adapter on its base {saved.name}, {problem}")
-            options |= {"config": f"folder/{_BASE_FOLDER}", "ignore_mismatched_sizes": True}
-            if not saved.base_files:  # the task has changed the configuration
-                saved.config.save_pretrained(inner)
+        options = _check_on_named_base(saved, find_problem)
         if not saved.base_files:
             usage = _show_loading(saved, saved.name, options, with_peft=True)
-    if saved.base_files and (problem := find_problem(directory, with_peft=False)):
-        if saved.has_adapter:
-            inner.mkdir()
-            for file in saved.base_files:
-                file.rename(inner / file.name)
-            problem = find_problem(inner)
-            usage = _show_loading(saved, f"folder/{_BASE_FOLDER}", {}, with_peft=True)
-        if problem:
-            raise UsageError(f"if its library loads the folder, {problem}")
+
+    problem = find_problem(saved.directory, with_peft=False) if saved.base_files else None
+    if problem and saved.has_adapter:  # transformers misreads this kind of adapter, so peft must load it
+        inner = saved.directory / _BASE_FOLDER
+        inner.mkdir()
+        for file in saved.base_files:
+            file.rename(inner / file.name)
+        problem = find_problem(inner)
+        usage = _show_loading(saved, f"folder/{_BASE_FOLDER}", {}, with_peft=True)
+    if problem:
+        raise UsageError(f"if its library loads the folder, {problem}")
+
     _write_card(saved, usage)
+
+
+def _check_on_named_base(saved: SavedModel, find_problem: Callable[..., str | None]) -> dict[str, Any]:
+    """Check the adapter on the base that it names, and return the options with which that base must be loaded."""
+    options = {**saved.options, "revision": getattr(saved.config, REVISION, None)}
+    if not saved.base_files and not find_problem(saved.name, **options):
+        return options
+
+    problem = find_problem(saved.name, config=saved.config, ignore_mismatched_sizes=True, **options)
+    if problem:
+        raise UsageError(f"if peft loads the adapter on its base {saved.name}, {problem}")
+    if not saved.base_files:  # the task has changed the configuration
+        saved.config.save_pretrained(saved.directory / _BASE_FOLDER)
+    return options | {"config": f"folder/{_BASE_FOLDER}", "ignore_mismatched_sizes": True}
 
 
 def _load(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> tuple[Any, list[str]]:
@@ -211,9 +259,11 @@ def _load(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: b
     model, drawn = load_checkpoint(saved.kind, name, **copy.deepcopy(options))
     if not with_peft:
         return model, drawn
+
     words = getattr(saved.config, "vocab_size", None)
     if getattr(model.config, "vocab_size", None) != words:  # peft has saved the new embeddings
         model.resize_token_embeddings(words, mean_resizing=False)
+
     peft = import_library("peft")
     is_trainable = peft.PeftConfig.from_pretrained(saved.directory).peft_type == "ADALORA"  # or it takes no labels
     adapted = peft.PeftModel.from_pretrained(model, str(saved.directory), is_trainable=is_trainable)
@@ -222,20 +272,26 @@ def _load(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: b
 
 
 def _find_problem(load: Callable[[], tuple[Any, list[str]]], run: Run, expected: Behaviour) -> str | None:
+    """Return why the model from ``load`` fails or has other outputs, or None."""
     try:
         with quietly(), own_randomness(CHECK_SEED):
             loaded, drawn = load()
             difference = expected.describe_difference(observe(loaded, run))
     except Exception as error:  # the library, or the user's own model, may raise anything
         return f"it fails ({error if isinstance(error, FlobcError) else describe_origin(error)})"
+
     is_large = has_large_base(loaded)
     del loaded
     if is_large:
         free_modules()
-    return f"{difference} (the loader draws {', '.join(drawn[:4])} at random)" if difference and drawn else difference
+
+    if difference and drawn:
+        return f"{difference} (the loader draws {', '.join(drawn[:4])} at random)"
+    return difference
 
 
 def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> str:
+    """Return the lines of Python that load the model, for its card."""
     arguments = [json.dumps(name)]
     for key, value in options.items():
         if hasattr(value, "to_diff_dict"):
@@ -245,6 +301,7 @@ def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with
             arguments.append(f"{key}=True")
         elif value is not None:
             arguments.append(f"{key}={json.dumps(str(value).removeprefix('torch.'))}")
+
     lines = [f"model = {saved.kind.__name__}.from_pretrained({', '.join(arguments)})"]
     if with_peft and not saved.base_files and hasattr(saved.config, "vocab_size"):
         lines.append(f"model.resize_token_embeddings({saved.config.vocab_size})")
@@ -255,24 +312,31 @@ def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with
 
 def _write_card(saved: SavedModel, usage: str) -> None:
     """Write the metadata of the model card, and its section about the base model."""
-    name = saved.name
-    revision = getattr(saved.config, REVISION, None)
-    is_on_hub = revision is not None
     library = "peft" if "PeftModel" in usage else "transformers"
-    base_model = [f"base_model: {name}"] if is_on_hub else []
-    metadata = ["---", f"library_name: {library}", *base_model, "tags: [flobc]", "---"]
-    origin = f"`{name}`{f' at revision `{revision}`' if is_on_hub else ''}" if name else "built by the task's code"
-    is_local = Path(name).is_absolute()
-    if is_local:  # the card is published, and the path is the site's own
-        origin = f"the local folder `{Path(name).name}`"
+    metadata = ["---", f"library_name: {library}"]
+    if getattr(saved.config, REVISION, None) is not None:  # the base is on the hub
+        metadata.append(f"base_model: {saved.name}")
+    metadata += ["tags: [flobc]", "---"]
+
+    origin = _describe_base(saved)
     trained = "An adapter of peft was trained." if saved.has_adapter else "There is no adapter."
     text = (
         f"## Base model\n\nThe base model is {origin}. {trained} The export loaded this folder as follows, and got the "
         f"outputs of the chain's model. Other ways may give other outputs.\n\n```python\n{usage}\n```"
     )
-    if is_local and saved.has_adapter:
+    if Path(saved.name).is_absolute() and saved.has_adapter:
         text += (
             f"\n\n`{ADAPTER_CONFIG}` has the base's absolute path. Where peft needs the base on another machine, copy "
             "this folder, and set `base_model_name_or_path` in the copy."
         )
+
     (saved.directory / "README.md").write_text("\n".join(metadata) + f"\n\n{text}\n", encoding="utf-8")
+
+
+def _describe_base(saved: SavedModel) -> str:
+    if not saved.name:
+        return "built by the task's code"
+    if Path(saved.name).is_absolute():  # the card is published, and the path is the site's own
+        return f"the local folder `{Path(saved.name).name}`"
+    revision = getattr(saved.config, REVISION, None)
+    return f"`{saved.name}`" if revision is None else f"`{saved.name}` at revision `{revision}`"

@@ -24,7 +24,11 @@ _used: ContextVar[list[Any]] = ContextVar("tokenizers")
 
 @explaining_missing_extras()
 def import_library(name: str) -> Any:
-    """Import a Hugging Face library, which takes seconds. **Raises** MissingExtraError."""
+    """Import a Hugging Face library, which takes seconds.
+
+    Raises:
+        MissingExtraError: It is not installed.
+    """
     return importlib.import_module(name)
 
 
@@ -33,8 +37,10 @@ def quietly() -> Iterator[None]:
     """Context manager: hide the progress bars, load reports and warnings of transformers and peft."""
     library = import_library("transformers").logging
     hub = import_library("huggingface_hub").logging
-    levels = (library.get_verbosity(), hub.get_verbosity())
+    library_level = library.get_verbosity()
+    hub_level = hub.get_verbosity()
     has_bars = library.is_progress_bar_enabled()
+
     library.set_verbosity_error()
     hub.set_verbosity_error()
     library.disable_progress_bar()
@@ -43,16 +49,23 @@ def quietly() -> Iterator[None]:
             warnings.filterwarnings("ignore", module="peft")
             yield
     finally:
-        library.set_verbosity(levels[0])
-        hub.set_verbosity(levels[1])
+        library.set_verbosity(library_level)
+        hub.set_verbosity(hub_level)
         if has_bars:
             library.enable_progress_bar()
 
 
 def load_files(loader: Any, name: str, **options: Any) -> Any:
-    """Return ``loader.from_pretrained(name, **options)``. **Raises** UsageError with the library's reason.
+    """Return ``loader.from_pretrained(name, **options)``.
 
-    Code that comes with a model runs only if the user's own task passes ``trust_remote_code`` (CHAIN-43).
+    Args:
+        loader: A transformers class, such as ``AutoTokenizer``.
+        name: A name on the hub, or a folder.
+        **options: Further arguments. Code that comes with a model runs only if the user's own task passes
+            ``trust_remote_code`` (CHAIN-43).
+
+    Raises:
+        UsageError: The files cannot be downloaded or loaded. The message has the library's reason.
     """
     options = {"trust_remote_code": False, **options}
     try:
@@ -63,7 +76,9 @@ def load_files(loader: Any, name: str, **options: Any) -> Any:
             raise UsageError(f"Cannot download the pretrained model {name} through the proxy: {refusal}.") from error
         if not isinstance(error, OSError | ValueError | ImportError):
             raise
-        reason = str(error).strip().partition("\n")[0].partition(". ")[0].rstrip(".")
+
+        first_line = str(error).strip().partition("\n")[0]
+        reason = first_line.partition(". ")[0].rstrip(".")
         advice = "check its name, and that it fits the data."
         if isinstance(error, ImportError):
             require_extras("huggingface")
@@ -86,7 +101,11 @@ def load_checkpoint(loader: Any, name: str, **options: Any) -> tuple[Any, list[s
 
 
 def load_tokenizer(name: str, **options: Any) -> Any:
-    """Return a model's tokenizer, which can pad. **Raises** UsageError if the model has none."""
+    """Return a model's tokenizer, which can pad.
+
+    Raises:
+        UsageError: The model has none, or cannot be loaded.
+    """
     tokenizer = load_files(import_library("transformers").AutoTokenizer, name, **options)
     if len(tokenizer) <= len(tokenizer.all_special_ids):  # without files, transformers builds an empty tokenizer
         raise UsageError(f"The pretrained model {name} has no tokenizer; choose a model for texts.")
@@ -96,7 +115,11 @@ def load_tokenizer(name: str, **options: Any) -> Any:
 
 
 def load_image_processor(name: str, **options: Any) -> Any:
-    """Return the object that scales and normalises images for a model. **Raises** UsageError if there is none."""
+    """Return the object that scales and normalises images for a model.
+
+    Raises:
+        UsageError: The model has none, or cannot be loaded.
+    """
     return load_files(import_library("transformers").AutoImageProcessor, name, **options)
 
 
@@ -112,19 +135,25 @@ def is_of_transformers(module: Any) -> bool:
 
 
 def build_probe_inputs(model: Any) -> Mapping[str, Tensor]:
-    """Return inputs for a transformers model, for parties without data. **Raises** DataError for other inputs."""
+    """Return random inputs for a transformers model, for parties without data.
+
+    Raises:
+        DataError: The model takes neither texts nor images.
+    """
     generator = torch.Generator().manual_seed(0)
     config = model.config
     if model.main_input_name == "pixel_values":
         size = getattr(config, "image_size", 224)
         sides = (size, size) if isinstance(size, int) else size
         return {"pixel_values": torch.randn(2, getattr(config, "num_channels", 3), *sides, generator=generator)}
+
     if model.main_input_name == "input_ids":
         tokens = torch.randint(config.get_text_config().vocab_size, (1, 4), generator=generator)
         if not config.is_encoder_decoder:
             return {"input_ids": tokens}
         tokens[:, -1] = config.eos_token_id  # classifiers of this kind read the end of the text
         return {"input_ids": tokens, "decoder_input_ids": tokens}
+
     raise DataError(
         "The export must be checked with a few examples, but the task finds none here. Export a .safetensors file "
         "instead, which holds all tensors."
@@ -134,16 +163,18 @@ def build_probe_inputs(model: Any) -> Mapping[str, Tensor]:
 def find_tokenizer(*functions: Any) -> Any:
     """Return the tokenizer or processor that a task's functions refer to, or None if they refer to none.
 
-    **Raises** UsageError if they use several, or change one that they keep to themselves.
+    Raises:
+        UsageError: They use several, or change one that they keep to themselves.
     """
     library = import_library("transformers")
     references = find_references(*functions)
+
     # By module first, because importing the classes of processors takes a second.
     values = [value for _, value in references.values if type(value).__module__.startswith("transformers.")]
-    found = [each for each in values if isinstance(each, library.PreTrainedTokenizerBase)]
-    found = [
-        each for each in values if "Processor" in type(each).__name__ and hasattr(each, "save_pretrained")
-    ] or found
+    tokenizers = [each for each in values if isinstance(each, library.PreTrainedTokenizerBase)]
+    processors = [each for each in values if "Processor" in type(each).__name__ and hasattr(each, "save_pretrained")]
+    found = processors or tokenizers
+
     is_changed = references.names & {"add_tokens", "add_special_tokens", "chat_template", "train_new_from_iterator"}
     if len(found) > 1 or (is_changed and not found):
         raise UsageError(

@@ -51,11 +51,16 @@ _TORCH: tuple[tuple[type[nn.Module], Measure, Answers], ...] = (
 _OVERLAPS = ("DiceLoss", "GeneralizedDiceLoss", "TverskyLoss")
 """Without an activation, these MONAI losses take probabilities."""
 _LABELS_AT: dict[object, int | None] = {
-    **dict.fromkeys([nn.GaussianNLLLoss, functional.gaussian_nll_loss], 1),
-    **dict.fromkeys([nn.MarginRankingLoss, functional.margin_ranking_loss], 2),
-    **dict.fromkeys([nn.CosineEmbeddingLoss, functional.cosine_embedding_loss], 2),
-    **dict.fromkeys([nn.TripletMarginLoss, functional.triplet_margin_loss]),
-    **dict.fromkeys([nn.TripletMarginWithDistanceLoss, functional.triplet_margin_with_distance_loss]),
+    nn.GaussianNLLLoss: 1,
+    nn.MarginRankingLoss: 2,
+    nn.CosineEmbeddingLoss: 2,
+    nn.TripletMarginLoss: None,
+    nn.TripletMarginWithDistanceLoss: None,
+    functional.gaussian_nll_loss: 1,
+    functional.margin_ranking_loss: 2,
+    functional.cosine_embedding_loss: 2,
+    functional.triplet_margin_loss: None,
+    functional.triplet_margin_with_distance_loss: None,
 }
 """Where torch's losses of three arguments take the labels, if at all. The model returns the others as a tuple."""
 
@@ -64,8 +69,11 @@ _LABELS_AT: dict[object, int | None] = {
 class GivenLoss:
     """A loss object or function, and what its library says about it.
 
-    ``answers`` is None if the loss is not known. ``function`` is the equivalent in ``torch.nn.functional``, if any.
-    ``is_sum`` is set if an unknown loss was seen to add up its examples.
+    Attributes:
+        given: The user's loss.
+        answers: What it takes the outputs for, or None if the loss is not known.
+        function: Its equivalent in ``torch.nn.functional``, if any.
+        is_sum: Whether an unknown loss was seen to add up its examples.
     """
 
     given: Measure
@@ -94,8 +102,10 @@ class GivenLoss:
             labels = require_tensor(labels)
             outputs = fit_numbers(outputs, labels)  # torch would compare (N, 1) with (N,) as N x N pairs
             return [outputs, labels if labels.is_floating_point() else labels.to(outputs.dtype)]
+
         if self.definition not in _LABELS_AT or not isinstance(outputs, tuple | list):
             return [outputs, unwrap_labels(labels)]
+
         place = _LABELS_AT[self.definition]
         if place is None:
             return list(outputs)
@@ -104,11 +114,16 @@ class GivenLoss:
         return [*outputs[:place], fitted, *outputs[place:]]
 
     def __call__(self, outputs: Any, labels: Labels) -> Tensor:
-        """Return the loss of a batch as one number. **Raises** UsageError if the loss returns no tensor."""
+        """Return the loss of a batch as one number.
+
+        Raises:
+            UsageError: The loss returns no tensor.
+        """
         if isinstance(self.given, nn.Module):  # class weights are buffers
             tensors = list_tensors(unwrap_labels(labels))
             if not tensors[0].is_cpu:
                 self.given.to(tensors[0].device)
+
         loss: object = self.given(*self._list_arguments(outputs, labels))
         if not isinstance(loss, Tensor):
             raise UsageError(f"The loss should return a tensor, not a {type(loss).__name__}; compute it with torch.")
@@ -116,10 +131,29 @@ class GivenLoss:
 
 
 def build_objective(loss: str | Measure | Objective) -> Objective:
-    """Return the objective for the argument ``loss`` of a task. **Raises** UsageError if it is not a usable loss."""
+    """Return the objective for the argument ``loss`` of a task.
+
+    Raises:
+        UsageError: It is an unknown name, a class, a Keras loss, or a module with parameters to train.
+    """
     if isinstance(loss, str) and loss in OBJECTIVES:
         return OBJECTIVES[loss]
-    given = loss.loss if isinstance(loss, Objective) else loss
+
+    given = _require_loss(loss.loss if isinstance(loss, Objective) else loss)
+    objective = loss if isinstance(loss, Objective) else Objective(given)
+    known = _recognise(given)
+
+    if known.definition in (nn.PoissonNLLLoss, functional.poisson_nll_loss) and objective.select is None:
+        select = _select_rates if known.options.get("log_input", True) else None
+        objective = replace(objective, answers="numbers", select=select)
+
+    answers = objective.answers
+    if answers is None and objective.select is None:  # what ``select`` returns may mean something else
+        answers = known.answers
+    return replace(objective, loss=known, answers=answers)
+
+
+def _require_loss(given: str | Measure) -> Measure:
     if isinstance(given, type):
         raise UsageError(f"The loss is the class {given.__name__}; give an object of it: {given.__name__}().")
     if not callable(given):
@@ -132,12 +166,7 @@ def build_objective(loss: str | Measure | Objective) -> Objective:
             f"The loss {type(given).__name__} has parameters, but only the model's are trained; move them into the "
             "model, or freeze them with requires_grad_(False)."
         )
-    objective = loss if isinstance(loss, Objective) else Objective(given)
-    known = _recognise(given)
-    if known.definition in (nn.PoissonNLLLoss, functional.poisson_nll_loss) and objective.select is None:
-        select = _select_rates if known.options.get("log_input", True) else None
-        objective = replace(objective, answers="numbers", select=select)
-    return replace(objective, loss=known, answers=objective.answers or (None if objective.select else known.answers))
+    return given
 
 
 def _select_rates(outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
@@ -207,10 +236,11 @@ def weigh_batch(objective: Objective, outputs: Any, labels: Labels) -> tuple[flo
     """
     given = get_given(objective)
     options = given.options
-    if given.is_sum:
+    if given.is_sum or options.get("reduction") == "sum":
         return 1, len(labels)
-    if options.get("reduction") in ("sum", "none"):
-        return 1 if options["reduction"] == "sum" else len(labels), len(labels)
+    if options.get("reduction") == "none":
+        return len(labels), len(labels)
+
     count: float
     if isinstance(labels, NestedLabels):
         count = len(labels)
@@ -219,7 +249,8 @@ def weigh_batch(objective: Objective, outputs: Any, labels: Labels) -> tuple[flo
     elif labels.is_floating_point() or objective.answers == "numbers":
         count = len(labels)
     elif given.answers == "classes" and given.function is not None and options.get("weight") is not None:
-        count = float(options["weight"].to(labels.device)[labels[labels != get_ignored(objective)]].sum())
+        known = labels[labels != get_ignored(objective)]
+        count = float(options["weight"].to(labels.device)[known].sum())  # torch divides by the sum of the weights
     else:
         count = count_answers(labels, get_ignored(objective))
     return count, count

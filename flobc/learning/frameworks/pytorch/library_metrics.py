@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import math
 import re
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -33,7 +34,8 @@ def unwrap(metric: Any) -> Any:
 def find_origin(metric: Any) -> str:
     """Return the full name of the library's function or class in lower case, or an empty text for the user's own."""
     plain = unwrap(metric)
-    for each in [plain] if inspect.isfunction(plain) else type(plain).__mro__:
+    definitions: Sequence[Any] = [plain] if inspect.isfunction(plain) else type(plain).__mro__
+    for each in definitions:
         module = each.__module__ or ""
         # Base classes say nothing about the inputs, and a loss takes the outputs as they are.
         is_general = module in ("torchmetrics.metric", "monai.metrics.metric", "monai.metrics.loss_metric")
@@ -70,6 +72,7 @@ def find_direction(metric: Any) -> bool | None:
     declared = getattr(metric, "higher_is_better", getattr(unwrap(metric), "higher_is_better", None))
     if declared is not None:
         return bool(declared)
+
     module, _, name = find_origin(metric).rpartition(".")
     if module.startswith("sklearn.") and name.endswith(("score", "scorer")):
         return True
@@ -104,21 +107,26 @@ def call_scikit_learn(metric: Any, predictions: Predictions) -> Any:
         predictions = replace(predictions, scores=predictions.scores.flatten(1), labels=predictions.labels.flatten(1))
     rows = _drop_unknown(predictions)
     labels = _squeeze(rows.targets).numpy()
+
     parameters = list_parameters(metric)
-    if len(parameters) == 3:
+    if len(parameters) == 3:  # a scorer: estimator, input, labels
         scores = _squeeze(rows.scores).double().numpy()
         return metric(build_precomputed_estimator(rows.kind, scores), scores, labels)
+    return metric(labels, _squeeze(_choose_answers(metric, parameters[1], rows)).numpy())
+
+
+def _choose_answers(metric: Any, parameter: str, rows: Predictions) -> Tensor:
+    """Return margins, probabilities or decisions, as the name of a function's second ``parameter`` asks."""
     is_binary = rows.kind == "classes" and rows.scores.shape[1] == 2
-    if parameters[1] == "pred_decision":
-        given = rows.scores.diff() if is_binary else rows.scores
-    elif re.search("score|prob", parameters[1]) or "log_loss" in find_origin(metric):
-        # Unlike the others, these two take the probability of the class that pos_label names.
-        is_first = _get_option(metric, "pos_label") == 0 and re.search("precision|brier", find_origin(metric))
-        given = rows.probabilities[:, 1] if is_binary else rows.probabilities
-        given = 1 - given if is_first else given
-    else:
-        given = rows.decisions
-    return metric(labels, _squeeze(given).numpy())
+    if parameter == "pred_decision":
+        return rows.scores.diff() if is_binary else rows.scores
+    if not (re.search("score|prob", parameter) or "log_loss" in find_origin(metric)):
+        return rows.decisions
+
+    probabilities = rows.probabilities[:, 1] if is_binary else rows.probabilities
+    # Unlike the others, these two take the probability of the class that pos_label names.
+    wants_first = _get_option(metric, "pos_label") == 0 and re.search("precision|brier", find_origin(metric))
+    return 1 - probabilities if wants_first else probabilities
 
 
 def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]:
@@ -126,12 +134,14 @@ def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]
     origin = find_origin(metric)
     if origin.startswith("monai."):
         return _build_monai_inputs(origin, predictions)
+
     if ".segmentation." in origin:
         found, wanted = _build_masks(predictions)
         if found.shape[1] == 1 and _get_option(metric, "num_classes") != 1:
             found, wanted = (torch.cat([1 - each, each], 1) for each in (found, wanted))
         is_index = _get_option(metric, "input_format") == "index"
         return (found.argmax(1), wanted.argmax(1)) if is_index else (found, wanted)
+
     if origin.endswith(".perplexity"):
         rows = predictions.flatten()
         return rows.scores[None], rows.labels[None]
@@ -141,14 +151,17 @@ def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]
 def _build_torchmetrics_inputs(metric: Any, name: str, predictions: Predictions) -> tuple[Tensor, Tensor]:
     if predictions.kind == "numbers" and ".classification." in name:  # it would take some batches for logits
         raise ValueError(f"it needs classes or flags, but the loss is one for numbers; {DECLARE}")
+
     ignored = _get_option(metric, "ignore_index")
     if ignored is None and not predictions.known.all():
         predictions = _drop_unknown(predictions)
     labels = predictions.targets if ignored is None else predictions.targets.masked_fill(~predictions.known, ignored)
+
     # Never logits: torchmetrics would take a batch of logits between 0 and 1 for probabilities.
     given = predictions.probabilities
     if predictions.kind == "classes":
-        return given[:, 1] if "binary" in name and given.shape[1] == 2 else given, labels
+        is_binary = "binary" in name and given.shape[1] == 2
+        return (given[:, 1] if is_binary else given), labels
     if predictions.kind == "flags" and "multiclass" in name:
         if given.shape[1] > 1:
             raise ValueError("the model predicts several yes-or-no labels, so use a multilabel metric")
@@ -162,6 +175,7 @@ def _build_monai_inputs(origin: str, predictions: Predictions) -> tuple[Tensor, 
             predictions = _drop_unknown(predictions)
         found, wanted = _build_masks(predictions)
         return found.float(), wanted.float()
+
     if re.search("rocauc|precision", origin) or not predictions.known.all():
         predictions = _drop_unknown(predictions)
     wanted = predictions.labels if predictions.kind == "numbers" else _build_masks(predictions)[1]
@@ -187,6 +201,7 @@ def aggregate_monai(metric: Any) -> Any:
     result = metric.aggregate()
     parts = result if isinstance(result, list) else [result]  # a confusion matrix gives several metrics
     values = torch.stack([torch.as_tensor(part[0] if isinstance(part, tuple) else part) for part in parts]).squeeze()
+
     by_example = metric.get_buffer()
     if not isinstance(by_example, Tensor) or by_example.dim() != 2:
         return values

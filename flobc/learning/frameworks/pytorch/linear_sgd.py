@@ -39,6 +39,7 @@ class LinearSgd:
         own = {prefix + name for prefix, layer in self._layers.items() for name, _ in layer.named_parameters()}
         if own != set(names) or not all(isinstance(layer.weight, nn.Parameter) for layer in self._layers.values()):
             return False
+
         calls: list[tuple[str, tuple[int, ...]]] = []
 
         def hide_weights(prefix: str, layer: nn.Linear, input: Tensor) -> Tensor:
@@ -49,13 +50,24 @@ class LinearSgd:
         self._module.train()
         with self._replacing_layers(hide_weights):
             has_other_uses = loss(self._module(features), labels).requires_grad
-        return not has_other_uses and sorted(calls) == sorted((prefix, (len(features),)) for prefix in self._layers)
+        one_call_each = [(prefix, (len(features),)) for prefix in self._layers]
+        return not has_other_uses and sorted(calls) == sorted(one_call_each)
 
     def step(self, weights: dict[str, Tensor], features: Tensor, labels: Tensor, loss: Measure, rate: float) -> Tensor:
-        """Change ``weights`` in place by one step, and return the loss of each model before it: (M,).
+        """Take one step with each of M models.
 
-        **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` (M, ...).
-        **Raises** ValueError or RuntimeError if the module uses its layers in another way than ``fits`` saw.
+        Args:
+            weights: The models' tensors by name, of shape (M, ...) each. They are changed in place.
+            features: Each model's batch, of shape (M, B, ...).
+            labels: Its labels, of shape (M, B, ...).
+            loss: Returns the mean loss of one model's batch.
+            rate: The learning rate.
+
+        Returns:
+            The loss of each model before the step, of shape (M,).
+
+        Raises:
+            ValueError: The module uses its layers in another way than ``fits`` saw. torch may raise RuntimeError then.
         """
         zeros = {
             prefix: weights[f"{prefix}weight"].new_zeros((*features.shape[:2], layer.out_features), requires_grad=True)
@@ -64,10 +76,12 @@ class LinearSgd:
         self._module.train()
         outputs, inputs = vmap(self._forward)(weights, zeros, features)
         losses = compute_stack_losses(loss, outputs, labels)
+
         gradients = torch.autograd.grad(losses.sum(), list(zeros.values()))
         for prefix, gradient in zip(zeros, gradients, strict=True):
             weights[f"{prefix}weight"].baddbmm_(gradient.mT, inputs[prefix], alpha=-rate)
-            if (bias := weights.get(f"{prefix}bias")) is not None:
+            bias = weights.get(f"{prefix}bias")
+            if bias is not None:
                 bias.add_(gradient.sum(1), alpha=-rate)
         return losses.detach()
 

@@ -17,21 +17,25 @@ _LARGEST_SIDE = 256
 
 
 def build_mask_picture(objective: Objective, inputs: object, predictions: Predictions) -> npt.NDArray[np.uint8]:
-    """Return the first example's first channel, true mask and predicted mask. **Shapes**: (3, H, W).
+    """Return the first example's first channel, true mask and predicted mask, of shape (3, H, W).
 
     Of a volume, this is the slice along the last axis with the largest true mask. The image is black unless the inputs
     are one tensor of the masks' size.
     """
     masks = torch.stack([(predictions.targets * predictions.known)[0], predictions.decisions[0]])
-    if predictions.kind == "flags":
+    if predictions.kind == "flags":  # each pixel gets the number of its last channel that is set
         channels = masks[:, int(has_background_channel(objective, predictions)) :].movedim(1, -1)
         masks = (channels * torch.arange(1, channels.shape[-1] + 1)).amax(-1)
+
     image = torch.zeros(masks.shape[1:])
     if isinstance(inputs, Tensor) and inputs.shape[2:] == image.shape:
         image = inputs[0, 0].cpu().float()
     image = (255 * (image - image.min()) / (image.max() - image.min())).nan_to_num()
+
     layers = torch.cat([image[None], masks]).to(torch.uint8)
     while layers.dim() > 3:
-        layers = layers[..., int(layers[1].flatten(0, -2).count_nonzero(0).argmax())]
+        areas = layers[1].flatten(0, -2).count_nonzero(0)
+        layers = layers[..., int(areas.argmax())]
+
     step = math.ceil(max(layers.shape[1:]) / _LARGEST_SIDE)
     return layers[:, ::step, ::step].numpy()

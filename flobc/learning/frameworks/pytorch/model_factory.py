@@ -66,22 +66,25 @@ class ModelFactory:
         self._name = name
         self._builder = builder
         self._dry_run = dry_run
-        self._first: weakref.ref[nn.Module] | None = None
-        self._pattern: nn.Module | None = None
-        self._base: nn.Module | None = None
-        self._may_share: bool | None = None
+
+        self._first: weakref.ref[nn.Module] | None = None  # shows whether the builder returns one module again
+        self._pattern: nn.Module | None = None  # that module, of which all later ones are copies
+        self._base: nn.Module | None = None  # the module of seed 0, whose frozen parameters its copies share
+        self._may_share: bool | None = None  # unknown until a module was built
         self._is_large = False
 
     def build(self, seed: int, dry_run: DryRun | None = None) -> nn.Module:
         """Return a module like :meth:`build_anew`, whose frozen parameters the caller must not write to."""
         base = self._base
         if seed or base is None:
-            base = self.build_anew(seed, dry_run, shares=bool(self._may_share))
+            module = self.build_anew(seed, dry_run, shares=bool(self._may_share))
             if self._may_share is None:
-                self._may_share = self._is_large and _can_copy(base)
+                self._may_share = self._is_large and _can_copy(module)
             if seed or not self._may_share:
-                return base
-            self._base = place_module(base)
+                return module
+            base = place_module(module)
+            self._base = base
+
         copied: nn.Module = copy_sharing_frozen(base)
         return copied
 
@@ -99,11 +102,15 @@ class ModelFactory:
             self._base = None
 
     def build_anew(self, seed: int, dry_run: DryRun | None = None, *, shares: bool = False) -> nn.Module:
-        """Build a module. ``dry_run`` replaces the default way to size lazy layers.
+        """Build a module, after freeing the shared base.
 
-        ``shares``: whether the copy of a builder's only module may share its frozen parameters.
+        Args:
+            seed: The seed of the default generators while the builder runs.
+            dry_run: Replaces the default way to size lazy layers.
+            shares: Whether the copy of a builder's only module may share its frozen parameters.
 
-        **Raises** UsageError if the builder fails or does not return a module.
+        Raises:
+            UsageError: The builder fails, or returns nothing that a task can train.
         """
         self.release()
         seeded = len(list_torch_generators())
@@ -111,8 +118,14 @@ class ModelFactory:
         if len(list_torch_generators()) > seeded:  # the builder has started CUDA, whose generators had no seed
             del module
             module = self._build(seed, dry_run, shares=shares)
+
         validate_single_rank(module)
         self._is_large = has_large_base(module)
+        self._prepare_quantized(module)
+        return module
+
+    def _prepare_quantized(self, module: nn.Module) -> None:
+        """Refuse the layers of bitsandbytes that have 8 bits, and keep the others fit for training."""
         for layer in module.modules():
             if type(layer).__name__ == "Linear8bitLt":  # its state dict has tensors that are no parameters or buffers
                 raise UsageError(
@@ -122,33 +135,40 @@ class ModelFactory:
             # On some CPUs, bitsandbytes would repack its frozen weights in the first evaluation, for inference only.
             if hasattr(layer, "support_avx512bf16_for_cpu"):
                 cast(Any, layer).support_avx512bf16_for_cpu = False
-        return module
 
     def _build(self, seed: int, dry_run: DryRun | None, *, shares: bool) -> nn.Module:
         # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
         with own_randomness(seed), limited_threads():
             if self._pattern is not None:
                 return self._copy(self._pattern, shares=shares)
-            try:
-                module: object = self._builder()
-            except FlobcError:
-                raise
-            except Exception as error:  # the user's own code may raise anything
-                raise UsageError(f"Building the model of {self._name} failed ({describe_origin(error)}).") from error
-            if any(map(is_of_keras, module.modules() if isinstance(module, nn.Module) else [module])):
-                raise UsageError(NO_KERAS)
-            if not isinstance(module, nn.Module):
-                raise UsageError(
-                    f"The function that builds the model of {self._name} should return a torch module, not "
-                    f"{type(module).__name__}."
-                )
+
+            module = self._call_builder()
             if any(is_lazy(tensor) for tensor in itertools.chain(module.parameters(), module.buffers())):
                 (dry_run or self._dry_run)(module)
+
             if self._first is None:
                 self._first = weakref.ref(module)
             elif self._first() is module:
                 self._pattern = module  # the builder returns the same module each time
                 return self._copy(module, shares=shares)
+        return module
+
+    def _call_builder(self) -> nn.Module:
+        try:
+            module: object = self._builder()
+        except FlobcError:
+            raise
+        except Exception as error:  # the user's own code may raise anything
+            raise UsageError(f"Building the model of {self._name} failed ({describe_origin(error)}).") from error
+
+        parts = module.modules() if isinstance(module, nn.Module) else [module]
+        if any(map(is_of_keras, parts)):
+            raise UsageError(NO_KERAS)
+        if not isinstance(module, nn.Module):
+            raise UsageError(
+                f"The function that builds the model of {self._name} should return a torch module, not "
+                f"{type(module).__name__}."
+            )
         return module
 
     def _copy(self, module: nn.Module, *, shares: bool) -> nn.Module:
@@ -184,12 +204,13 @@ def copy_sharing_frozen(module: Any) -> Any:
 
 def _can_copy(module: nn.Module) -> bool:
     """Return whether copies are cheap and independent."""
-    if 2 * sum(each.numel() for each in module.parameters() if each.requires_grad) >= sum(
-        each.numel() for each in module.parameters()
-    ):
+    trained = sum(each.numel() for each in module.parameters() if each.requires_grad)
+    total = sum(each.numel() for each in module.parameters())
+    if 2 * trained >= total:
         return False  # the original's trained weights would cost more than sharing saves
     if list_sharded(module) or ModuleState(module, module.parameters()).has_bound_closure():
         return False
+
     try:
         copy_sharing_frozen(module)
     except Exception:  # the user's own objects may raise anything; the builder is then called for each module
@@ -204,17 +225,20 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
     Parameters in ``moving`` that begin as copies of weights follow these weights, so they are listed as weights too.
     All other tensors without gradient are frozen. Their digests make sure that all parties use the same values.
 
-    **Raises** UsageError if no tensor can be trained, or if a buffer that changes contains NaN or infinity.
+    Raises:
+        UsageError: No tensor can be trained, or a buffer that changes contains NaN or infinity.
     """
     weights = [parameter for parameter in module.parameters() if parameter.requires_grad]
     learnable = {id(parameter) for parameter in weights}
     statistics = list_statistics(module)
+
     seen: set[int] = set()
     tensors = []
     for name, tensor in module.state_dict(keep_vars=True).items():
         if not isinstance(tensor, Tensor) or id(tensor) in seen:  # extra state may be anything
             continue
         seen.add(id(tensor))
+
         shape = (*tensor.shape, 2) if tensor.is_complex() else tuple(tensor.shape)
         dtype = str(tensor.dtype).removeprefix("torch.")
         if id(tensor) in learnable or (name in moving and _is_copy(tensor, weights)):
@@ -223,6 +247,7 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
             tensors.append(_describe_buffer(name, shape, dtype, tensor))
         else:
             tensors.append(TensorInfo(name, shape, dtype, "frozen", digest=compute_digest(tensor)))
+
     if not any(info.kind == "train" for info in tensors):
         raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
     return ModelInfo(tuple(tensors), list_embeddings(module))
@@ -232,13 +257,13 @@ def list_embeddings(module: nn.Module) -> tuple[str, ...]:
     """Return the names of the trained tensors in which only the rows of the data's words or ids get a gradient."""
     layers = (layer for layer in module.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag))
     tables = {id(parameter) for layer in layers for parameter in layer.parameters()}
-    return tuple(
-        name
-        for name, parameter in module.named_parameters()
-        if parameter.requires_grad
-        and (id(parameter) in tables or "lora_embedding_A" in name or _KERAS_TABLE.fullmatch(name))
-        and not _POSITIONS.search(name)
-    )
+
+    names = []
+    for name, parameter in module.named_parameters():
+        is_table = id(parameter) in tables or "lora_embedding_A" in name or _KERAS_TABLE.fullmatch(name)
+        if parameter.requires_grad and is_table and not _POSITIONS.search(name):
+            names.append(name)
+    return tuple(names)
 
 
 def _is_copy(tensor: Tensor, weights: Iterable[Tensor]) -> bool:
@@ -315,6 +340,7 @@ class ModuleState:
         self._tensors: list[tuple[Tensor, Tensor]] = []
         self._arrays: list[tuple[np.ndarray, np.ndarray]] = []
         self._generators: list[AnyGenerator] = []
+
         waiting: list[Any] = [module]
         while waiting:
             value = waiting.pop()
@@ -322,6 +348,7 @@ class ModuleState:
                 continue
             self._known[id(value)] = value  # keep the object alive, so that no other one gets its id
             waiting.extend(self._remember(value))
+
         states = list(map(describe_state, self._generators))
         self._labels = [f"module/{states.index(state)}" for state in states]  # equal seeds stay equal
 
@@ -340,6 +367,7 @@ class ModuleState:
         for group, members in self._sets:
             group.intersection_update(members)
             group.update(members)
+
         with torch.no_grad():
             for tensor, contents in self._tensors:  # all of them, because torch cannot detect writes to ``data``
                 if tensor.shape != contents.shape or 0 in tensor.stride():  # an expanded tensor cannot be written to
@@ -348,6 +376,7 @@ class ModuleState:
                     tensor.copy_(contents)
         for array, values in self._arrays:
             np.copyto(array, values)
+
         self.seed_generators(seed)
 
     def has_bound_closure(self) -> bool:
@@ -363,9 +392,10 @@ class ModuleState:
 
     def has_changed(self) -> bool:
         """Return whether anything changed since it was recorded. Always True if the module owns a generator."""
-        return bool(self._generators) or not (
-            not any(self._empty)
-            and all(_are_same(current.values(), saved.values()) for current, saved in self._dicts)
+        if self._generators or any(self._empty):
+            return True
+        return not (
+            all(_are_same(current.values(), saved.values()) for current, saved in self._dicts)
             and all(_are_same(current, saved) for current, saved in self._lists)
             and all(current == saved for current, saved in self._sets)
             and all(torch.equal(current, saved) for current, saved in self._tensors)
@@ -379,6 +409,7 @@ class ModuleState:
         elif isinstance(value, np.ndarray):
             if value.flags.writeable:
                 self._arrays.append((value, value.copy()))
+
         elif isinstance(value, dict) and not value:
             self._empty.append(value)
         elif isinstance(value, dict):
@@ -391,6 +422,7 @@ class ModuleState:
             self._sets.append((value, set(value)))
         elif isinstance(value, tuple | frozenset):
             yield from value
+
         elif isinstance(value, AnyGenerator):
             self._generators.append(value)
         elif isinstance(value, nn.Module) or _is_owned(value):

@@ -34,14 +34,16 @@ _FEW = 4
 class ModelTraits:
     """How a module behaves.
 
-    - ``draws_training``, ``draws_evaluation``: it uses the process's default random generators, apart from
-      ``torch.nn.Dropout`` in training, which ``has_dropout`` states.
-    - ``recomputes``: it computes parts again for the gradient (activation checkpointing). This resets the default
-      generators, whether or not these parts draw random numbers. Hooks that draw in a backward pass count too.
-    - ``is_plain``: it lies whole on the node's device, and ``torch.func`` can call it with other weights.
-    - ``remembers``: a call changes something that is not part of the vector.
-    - ``moving``: tensors without gradient that change during training.
-    - ``set_up``: a tensor that the first batch of every training would initialise.
+    Attributes:
+        draws_training: It uses the process's default random generators in training, apart from ``torch.nn.Dropout``.
+        draws_evaluation: It uses them in evaluation mode.
+        recomputes: It computes parts again for the gradient (activation checkpointing). This resets the default
+            generators, whether or not these parts draw random numbers. Hooks that draw in a backward pass count too.
+        remembers: A call changes something that is not part of the vector.
+        moving: The names of the tensors without gradient that change during training.
+        set_up: The name of a tensor that the first batch of every training would initialise, or None.
+        has_dropout: It has a ``torch.nn.Dropout`` with a probability above 0.
+        is_plain: It lies whole on the node's device, and ``torch.func`` can call it with other weights.
     """
 
     draws_training: bool
@@ -55,8 +57,11 @@ class ModelTraits:
 
     def is_function(self, *, training: bool) -> bool:
         """Return whether outputs depend only on weights and inputs, so that ``vmap`` can compute them."""
-        draws = self.draws_training or self.has_dropout if training else self.draws_evaluation
-        return self.is_plain and not (self.remembers or draws or (training and self.moving))
+        if not self.is_plain or self.remembers:
+            return False
+        if training:
+            return not (self.draws_training or self.has_dropout or self.moving)
+        return not self.draws_evaluation
 
 
 def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> ModelTraits:
@@ -68,6 +73,7 @@ def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> M
     traits = _try(build_module(), compute_loss)
     if not (traits.draws_training or traits.draws_evaluation):
         return traits
+
     again = _try(build_module(), compute_loss)
     return replace(
         traits,
@@ -78,40 +84,48 @@ def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> M
 
 
 def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
-    candidates = list_candidates(module)
-    # Buffers are copied, because torch refuses to resize a tensor whose memory numpy has seen.
-    before = {
-        name: (tensor.shape, compute_digest(tensor if isinstance(tensor, nn.Parameter) else tensor.clone()))
-        for name, tensor in candidates.items()
-    }
+    """Make two passes in training mode and one in evaluation mode, and compare the module before and after them."""
+    shapes = {}
+    digests = {}
+    for name, tensor in list_candidates(module).items():
+        shapes[name] = tensor.shape
+        # Buffers are copied, because torch refuses to resize a tensor whose memory numpy has seen.
+        digests[name] = compute_digest(tensor if isinstance(tensor, nn.Parameter) else tensor.clone())
+
     module.train()
     dropouts = _switch_off_dropout(module)
     marks = list_marks(module)
-    kept = module.state_dict(keep_vars=True)
-    state = ModuleState(module, [tensor for name, tensor in kept.items() if name not in marks])
+    lasting = [tensor for name, tensor in module.state_dict(keep_vars=True).items() if name not in marks]
+    state = ModuleState(module, lasting)
+
     with own_randomness(0), torch.enable_grad():
-        start = GeneratorStates.read()
-        loss, first = _find_written(module, compute_loss)
+        at_start = GeneratorStates.read()
+        loss, written_first = _find_written(module, compute_loss)
         recomputes = _runs_again(loss)
         _nudge(module)
-        _, second = _find_written(module, compute_loss)
-        trained = GeneratorStates.read()
+        _, written_second = _find_written(module, compute_loss)
+        after_training = GeneratorStates.read()
+
         module.eval()
         with torch.no_grad():
             compute_loss(module)
-        evaluated = GeneratorStates.read()
+        after_evaluation = GeneratorStates.read()
+
+    # Return to the modes that ``state`` has recorded, or they would count as a change.
     module.train()
     _switch_off_dropout(module)
     after = list_candidates(module)
-    moving = frozenset(name for name, (_, digest) in before.items() if compute_digest(after[name]) != digest)
+    moving = frozenset(name for name, digest in digests.items() if compute_digest(after[name]) != digest)
     remembers = state.has_changed()
+
     # If only the first pass writes a weight, the weight was initialised from the first batch. If only the first pass
     # sets a flag, the same holds for the tensors that change. The chain cannot store a tensor whose size changes.
-    once = [name for name in sorted(first - second) if (moving if name in marks else remembers)]
-    resized = [name for name, (shape, _) in before.items() if after[name].shape != shape]
+    once = [name for name in sorted(written_first - written_second) if (moving if name in marks else remembers)]
+    resized = [name for name, shape in shapes.items() if after[name].shape != shape]
+
     return ModelTraits(
-        draws_training=recomputes or not start.equals(trained),
-        draws_evaluation=not trained.equals(evaluated),
+        draws_training=recomputes or not at_start.equals(after_training),
+        draws_evaluation=not after_training.equals(after_evaluation),
         recomputes=recomputes,
         remembers=remembers,
         moving=moving,
@@ -141,11 +155,8 @@ def list_candidates(module: nn.Module) -> dict[str, Tensor]:
     statistics = list_statistics(module)
     return {
         name: tensor
-        for name, tensor in module.state_dict(keep_vars=True).items()
-        if isinstance(tensor, Tensor)
-        and (tensor.is_floating_point() or tensor.is_complex())
-        and not tensor.requires_grad
-        and name not in statistics
+        for name, tensor in _list_state(module).items()
+        if not _is_integral(tensor) and not tensor.requires_grad and name not in statistics
     }
 
 
@@ -154,14 +165,20 @@ def list_marks(module: nn.Module) -> dict[str, Tensor]:
 
     BatchNorm's counter is left out, because it affects no result unless ``momentum`` is None.
     """
-    return {
-        name: tensor
-        for name, tensor in module.state_dict(keep_vars=True).items()
-        if isinstance(tensor, Tensor)
-        and not (tensor.is_floating_point() or tensor.is_complex())
-        and name.rpartition(".")[2] != "num_batches_tracked"
-        and not (isinstance(tensor, nn.Parameter) and tensor.dim() > 1)  # quantized weights
-    }
+    marks = {}
+    for name, tensor in _list_state(module).items():
+        is_quantized_weight = isinstance(tensor, nn.Parameter) and tensor.dim() > 1
+        if _is_integral(tensor) and not is_quantized_weight and name.rpartition(".")[2] != "num_batches_tracked":
+            marks[name] = tensor
+    return marks
+
+
+def _list_state(module: nn.Module) -> dict[str, Tensor]:
+    return {name: value for name, value in module.state_dict(keep_vars=True).items() if isinstance(value, Tensor)}
+
+
+def _is_integral(tensor: Tensor) -> bool:
+    return not (tensor.is_floating_point() or tensor.is_complex())
 
 
 def _find_written(module: nn.Module, compute_loss: ComputeLoss) -> tuple[Tensor, set[str]]:

@@ -37,7 +37,11 @@ def unwrap_labels(labels: Labels) -> Any:
 
 
 def require_tensor(labels: Labels) -> Tensor:
-    """Return the labels for code that must know their meaning. **Raises** DataError if they are nested."""
+    """Return the labels for code that must know their meaning.
+
+    Raises:
+        DataError: They are nested.
+    """
     if not isinstance(labels, Tensor):
         raise DataError(
             f"The labels of a batch are a {type(unwrap_labels(labels)).__name__}, but this loss or metric needs one "
@@ -52,6 +56,7 @@ def join_batches(batches: Sequence[tuple[Any, Labels]]) -> tuple[Any, Labels]:
     outputs, labels = zip(*batches, strict=True)
     if isinstance(labels[0], Tensor):
         return combine_tensors(outputs, torch.cat), torch.cat(labels)
+
     is_listed = all(each.is_listed for each in labels)
     lists_outputs = is_listed and all(isinstance(given, list) and len(given) == len(each) for given, each in batches)
     values = _join([each.value for each in labels], is_listed=is_listed)

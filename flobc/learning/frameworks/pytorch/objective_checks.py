@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -20,6 +21,7 @@ from flobc.learning.frameworks.pytorch.library_losses import GivenLoss, get_give
 from flobc.learning.frameworks.pytorch.nested_labels import Labels, require_tensor
 from flobc.learning.frameworks.pytorch.objectives import Measure, Objective, find_scores
 from flobc.learning.frameworks.pytorch.predictions import Predictions, read_predictions, select_compared
+from flobc.learning.task_api.task import DatasetExamples, Splits
 
 _KEEPS_MEANING = re.compile(r"View|Reshape|queeze|Select|Slice|Permute|Transpose|Clone|ToCopy|Clamp|Alias|Upsample")
 """After these operations of autograd, a probability is still a probability."""
@@ -28,16 +30,29 @@ _PAIRED = 4
 _ROUNDING = 0.05
 """In bfloat16, probabilities add up to 1 only with this error."""
 _SIGNED = (
-    *(nn.SoftMarginLoss, functional.soft_margin_loss),
-    *(nn.HingeEmbeddingLoss, functional.hinge_embedding_loss),
-    *(nn.MarginRankingLoss, functional.margin_ranking_loss),
-    *(nn.CosineEmbeddingLoss, functional.cosine_embedding_loss),
+    nn.SoftMarginLoss,
+    nn.HingeEmbeddingLoss,
+    nn.MarginRankingLoss,
+    nn.CosineEmbeddingLoss,
+    functional.soft_margin_loss,
+    functional.hinge_embedding_loss,
+    functional.margin_ranking_loss,
+    functional.cosine_embedding_loss,
 )
+"""Torch's losses whose labels are 1 and -1."""
 
 
 @dataclass(frozen=True)
 class LabelRange:
-    """The smallest and largest known label in a ``part`` of the data, and how many labels are marked as unknown."""
+    """A summary of the labels in a part of the data.
+
+    Attributes:
+        part: The part's name, for messages.
+        lowest: The smallest known label, or 0 if none is negative.
+        highest: The largest known label, or 0 if none is positive.
+        ignored: How many labels have the loss's mark for an unknown class.
+        missing: How many labels are NaN.
+    """
 
     part: str
     lowest: float
@@ -46,31 +61,119 @@ class LabelRange:
     missing: int
 
 
+@dataclass(frozen=True)
+class OutputMeaning:
+    """What a trial step has shown about a model's outputs. The default says that nothing is known.
+
+    Attributes:
+        form: Predictions without rows, which have the model's kind and its number of classes or flags.
+        has_masks: Whether each pixel or voxel has a class or flags.
+        has_unclear_flags: Whether the flags have three dimensions, and it is unclear which of them holds the flags.
+    """
+
+    form: Predictions | None = None
+    has_masks: bool = False
+    has_unclear_flags: bool = False
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the outputs can be read as classes, flags or numbers."""
+        return self.form is not None
+
+    @property
+    def has_clear_masks(self) -> bool:
+        """Whether the outputs are certainly masks."""
+        return self.has_masks and not self.has_unclear_flags
+
+
 def compute_label_range(part: str, labels: npt.NDArray[Any], ignored: int) -> LabelRange:
     """Return the range of the labels that are neither ``ignored`` nor NaN. It always includes 0."""
     marked = labels == ignored
     missing = np.isnan(labels)
     known = ~(marked | missing)
-    lowest = float(labels.min(where=known, initial=0))
-    return LabelRange(part, lowest, float(labels.max(where=known, initial=0)), int(marked.sum()), int(missing.sum()))
+    return LabelRange(
+        part,
+        lowest=float(labels.min(where=known, initial=0)),
+        highest=float(labels.max(where=known, initial=0)),
+        ignored=int(marked.sum()),
+        missing=int(missing.sum()),
+    )
+
+
+def list_label_ranges(objective: Objective, splits: Splits) -> list[LabelRange]:
+    """Return the range of the labels in each part that is in memory. A dataset's are checked when they are read."""
+    if objective.select is not None:  # only a part of such labels is compared with the outputs
+        return []
+
+    parts = {"training": splits.train, "validation": splits.validation, "test": splits.test}
+    ranges = []
+    for name, part in parts.items():
+        if not isinstance(part, DatasetExamples) and part.labels.dtype.kind in "fiu":
+            ranges.append(compute_label_range(name, part.labels, get_ignored(objective)))
+    return ranges
+
+
+def read_meaning(
+    objective: Objective, module: nn.Module, batch: Batch, outputs: Any, label_ranges: Sequence[LabelRange]
+) -> OutputMeaning:
+    """Find out what the outputs of a trial step mean, and check them and the labels against the loss.
+
+    Args:
+        objective: The task's loss.
+        module: The module of the trial step.
+        batch: Its few examples.
+        outputs: What the module has returned for them.
+        label_ranges: The labels of the whole data set.
+
+    Raises:
+        UsageError: The outputs are not what the loss takes them for.
+        DataError: A label is out of range.
+    """
+    predictions = validate_outputs(objective, module, batch, outputs)
+    if predictions is None:
+        return OutputMeaning()
+
+    has_unclear_flags = _has_unclear_flags(objective, predictions, batch, outputs)
+    for labels in label_ranges:
+        validate_labels(objective, predictions, labels)
+
+    form = Predictions(predictions.kind, torch.empty(0, predictions.scores.shape[1]), torch.empty(0))
+    return OutputMeaning(form, has_masks=predictions.is_mask, has_unclear_flags=has_unclear_flags)
+
+
+def validate_batch_labels(objective: Objective, meaning: OutputMeaning, part: str, labels: Tensor) -> None:
+    """Check the labels of a batch from a ``part`` of a dataset, if their meaning is known.
+
+    Raises:
+        DataError: As for :func:`validate_labels`.
+    """
+    if meaning.form is not None and objective.select is None:
+        found = compute_label_range(part, labels.cpu().numpy(), get_ignored(objective))
+        validate_labels(objective, meaning.form, found)
 
 
 def validate_labels(objective: Objective, predictions: Predictions, labels: LabelRange) -> None:
-    """Check the range of the labels, and that the loss leaves out unknown ones. **Raises** DataError."""
+    """Check that the labels fit what the model predicts.
+
+    Raises:
+        DataError: A label is out of range, or is marked as unknown although the loss does not leave it out.
+    """
     kind = predictions.kind
     highest = predictions.scores.shape[1] - 1 if kind == "classes" else 1
     if kind != "numbers" and (labels.lowest < 0 or labels.highest > highest):
+        wrong = labels.lowest if labels.lowest < 0 else labels.highest
         wanted = f"the model has the classes 0 to {highest}" if kind == "classes" else "yes-or-no labels are 0 or 1"
         raise DataError(
-            f"The {labels.part} data has the label {labels.lowest if labels.lowest < 0 else labels.highest:g}, but "
-            f"{wanted}; convert the labels, and mark unknown ones with {get_ignored(objective)}."
+            f"The {labels.part} data has the label {wrong:g}, but {wanted}; convert the labels, and mark unknown ones "
+            f"with {get_ignored(objective)}."
         )
+
     reads_marks = kind == "flags" and get_given(objective).options.get("ignore_index") is None
     if (labels.missing or (labels.ignored and reads_marks)) and not _is_opaque(objective):
+        mark = "NaN" if labels.missing else get_ignored(objective)
         raise DataError(
-            f"In the {labels.part} data, {labels.missing or labels.ignored} of the labels are "
-            f"{'NaN' if labels.missing else get_ignored(objective)}, which this loss does not leave out; remove these "
-            "examples, or write a loss that masks them."
+            f"In the {labels.part} data, {labels.missing or labels.ignored} of the labels are {mark}, which this loss "
+            "does not leave out; remove these examples, or write a loss that masks them."
         )
 
 
@@ -81,12 +184,16 @@ def _is_opaque(objective: Objective) -> bool:
 
 
 def validate_outputs(objective: Objective, module: nn.Module, batch: Batch, outputs: Any) -> Predictions | None:
-    """Check the shape of a module's outputs, and whether they are logits or probabilities. Return their meaning.
+    """Check the ``outputs`` of a module for a batch. Return them as predictions, or None if their meaning is unknown.
 
-    **Raises** UsageError.
+    Raises:
+        UsageError: Their shape does not fit the labels, or they are logits where the loss takes probabilities, or
+            the reverse.
+        DataError: The loss takes the labels 1 and -1, but the batch has others.
     """
     if module.training and _is_opaque(objective):
         return None  # metrics read only the outputs of evaluation mode, and those of training may differ
+
     predictions = read_predictions(objective, outputs, batch.labels)
     if isinstance(outputs, Tensor) and isinstance(batch.labels, Tensor) and len(batch.labels) > 1:
         validate_pairing("loss", objective.loss, outputs, batch.labels)
@@ -96,37 +203,60 @@ def validate_outputs(objective: Objective, module: nn.Module, batch: Batch, outp
     validate_signs(objective, batch.labels)
     if predictions is None or objective.answers in (None, "numbers"):
         return predictions
+
     scores = find_scores(select_compared(objective, outputs, batch.labels)[0])
     if not scores.numel() or not scores.isfinite().all():
         return predictions
     if objective.answers == "classes" and _is_opaque(objective) and scores is outputs and objective.select is None:
         _validate_padding(objective, outputs, require_tensor(batch.labels))
-    is_bounded = bool(0 <= scores.min() <= scores.max() <= 1)
+
+    find_activation = partial(_find_activation, objective, module, batch, scores)
     if objective.answers in ("class_probabilities", "flag_probabilities"):
-        if not is_bounded:
-            raise UsageError(
-                f"The loss takes probabilities, but the model returns values from {scores.min().item():.3g} to "
-                f"{scores.max().item():.3g}; end the model with a sigmoid or softmax, or use a loss for logits."
-            )
-        is_several = predictions.kind == "flags" and predictions.is_mask and predictions.scores.shape[1] > 1
-        if is_several and _find_activation(objective, module, batch, scores) == "softmax":
-            raise UsageError(
-                "The model ends in a softmax, but its channels are read as separate masks, the background too; use "
-                "loss=Objective(loss, answers='class_probabilities')."
-            )
+        _validate_probabilities(scores, predictions, find_activation)
     elif get_given(objective).function is functional.nll_loss:
-        if predictions.scores.float().logsumexp(1).abs().max() > _ROUNDING:
-            raise UsageError(
-                "NLLLoss takes log-probabilities, but the model returns other values; end the model with "
-                "LogSoftmax, or use CrossEntropyLoss for logits."
-            )
-    elif is_bounded and (activation := _find_activation(objective, module, batch, scores)):
+        _validate_log_probabilities(predictions)
+    else:
+        _validate_logits(scores, predictions, find_activation)
+    return predictions
+
+
+def _is_bounded(scores: Tensor) -> bool:
+    return bool(0 <= scores.min() <= scores.max() <= 1)
+
+
+def _validate_probabilities(
+    scores: Tensor, predictions: Predictions, find_activation: Callable[[], str | None]
+) -> None:
+    if not _is_bounded(scores):
+        raise UsageError(
+            f"The loss takes probabilities, but the model returns values from {scores.min().item():.3g} to "
+            f"{scores.max().item():.3g}; end the model with a sigmoid or softmax, or use a loss for logits."
+        )
+
+    has_several_masks = predictions.kind == "flags" and predictions.is_mask and predictions.scores.shape[1] > 1
+    if has_several_masks and find_activation() == "softmax":
+        raise UsageError(
+            "The model ends in a softmax, but its channels are read as separate masks, the background too; use "
+            "loss=Objective(loss, answers='class_probabilities')."
+        )
+
+
+def _validate_log_probabilities(predictions: Predictions) -> None:
+    if predictions.scores.float().logsumexp(1).abs().max() > _ROUNDING:
+        raise UsageError(
+            "NLLLoss takes log-probabilities, but the model returns other values; end the model with "
+            "LogSoftmax, or use CrossEntropyLoss for logits."
+        )
+
+
+def _validate_logits(scores: Tensor, predictions: Predictions, find_activation: Callable[[], str | None]) -> None:
+    activation = find_activation() if _is_bounded(scores) else None
+    if activation:
         other = "class_probabilities" if predictions.kind == "classes" else "flag_probabilities"
         raise UsageError(
             f"The model ends in a {activation}, but its outputs are read as logits; remove the {activation}, or use a "
             f"loss for probabilities, such as nn.BCELoss() or Objective(loss, answers='{other}')."
         )
-    return predictions
 
 
 def _validate_divergence(objective: Objective, outputs: Any) -> None:
@@ -139,15 +269,25 @@ def _validate_divergence(objective: Objective, outputs: Any) -> None:
 
 
 def validate_signs(objective: Objective, labels: Labels) -> None:
-    """Check the labels of torch's losses for 1 and -1, which accept 0 but do not learn it. **Raises** DataError."""
-    if get_given(objective).definition in _SIGNED:
-        labels = require_tensor(labels)
-        for label in labels[labels.abs() != 1]:
-            raise DataError(f"The data has the label {label:g}, but this loss takes 1 and -1; convert the labels.")
+    """Check the labels of torch's losses for 1 and -1, which accept 0 but do not learn it.
+
+    Raises:
+        DataError: The loss is one of these, and a label is neither 1 nor -1.
+    """
+    if get_given(objective).definition not in _SIGNED:
+        return
+    labels = require_tensor(labels)
+    others = labels[labels.abs() != 1]
+    if len(others):
+        raise DataError(f"The data has the label {others[0]:g}, but this loss takes 1 and -1; convert the labels.")
 
 
 def validate_gradient(loss: Tensor) -> None:
-    """Check that a loss is not a new tensor, which trains nothing. 0 may mean an empty batch. **Raises** UsageError."""
+    """Check that a gradient can reach the model from its loss.
+
+    Raises:
+        UsageError: The loss is a new tensor. One that is 0 is accepted, because it may stand for an empty batch.
+    """
     if loss.requires_grad and loss.is_leaf and abs(loss) > _ROUNDING:
         raise UsageError(
             "The loss is a new tensor, so no gradient reaches the model; compute it with torch, without item(), "
@@ -164,9 +304,11 @@ def _validate_padding(objective: Objective, outputs: Tensor, labels: Tensor) -> 
     by_label = None if gradient is None else read_predictions(objective, gradient, labels)
     if by_label is None:
         return
+
     rows = by_label.flatten()
     is_used = rows.scores.ne(0).any(1)
-    used, unused = (set(torch.unique(rows.labels[chosen]).tolist()) for chosen in (is_used, ~is_used))
+    used = set(torch.unique(rows.labels[is_used]).tolist())
+    unused = set(torch.unique(rows.labels[~is_used]).tolist())
     # In few labels, a loss that takes the hardest examples could leave out a class by chance.
     if used and len(unused) == 1 and used.isdisjoint(unused) and by_label.labels.dim() > 1:
         raise UsageError(
@@ -181,11 +323,15 @@ def _find_activation(objective: Objective, module: nn.Module, batch: Batch, scor
         with torch.enable_grad():
             outputs = batch.feed(module, objective.feeds_labels)
             scores = find_scores(select_compared(objective, outputs, batch.labels)[0])
+
     node = scores.grad_fn
     while node is not None and _KEEPS_MEANING.search(node.name()):
         node = node.next_functions[0][0]
+    if node is None:
+        return None
+
     names = ("softmax",) if objective.answers == "classes" else ("sigmoid", "hardsigmoid", "softmax")
-    return next((name for name in names if node is not None and node.name().lower().startswith(name)), None)
+    return next((name for name in names if node.name().lower().startswith(name)), None)
 
 
 def _validate_correct(correct: Measure, outputs: Tensor, labels: Tensor) -> None:
@@ -194,6 +340,7 @@ def _validate_correct(correct: Measure, outputs: Tensor, labels: Tensor) -> None
     shape = correct(outputs, labels).shape
     if not shape:
         raise UsageError("The function correct returns one number for a whole batch; return one boolean per answer.")
+
     if shape[:2] == (count, count) and (labels.shape == (count, 1) or _may_broadcast(outputs, labels)):
         # With as many examples as answers in each, the shape may be right.
         fewer = correct(outputs[1:], labels[1:]).shape
@@ -202,12 +349,17 @@ def _validate_correct(correct: Measure, outputs: Tensor, labels: Tensor) -> None
 
 
 def validate_pairing(name: str, function: Callable[..., Any], outputs: Tensor, labels: Tensor) -> None:
-    """Check that a loss or metric does not broadcast (N, 1, ...) and (N, ...) to N x N pairs. **Raises** UsageError."""
+    """Check that a loss or metric, called ``name`` in the message, compares each output only with its own label.
+
+    Raises:
+        UsageError: It broadcasts (N, 1, ...) and (N, ...) to N x N pairs.
+    """
+    if not _may_broadcast(outputs, labels):
+        return
     # Made-up outputs, because the real ones may all be equal: first probabilities, then logits.
-    if _may_broadcast(outputs, labels) and any(
-        _ignores_order(function, outputs[:_PAIRED], labels[:_PAIRED], lowest) for lowest in (0.1, -0.7)
-    ):
-        raise _build_pairing_error(name, outputs, labels)
+    for lowest in (0.1, -0.7):
+        if _ignores_order(function, outputs[:_PAIRED], labels[:_PAIRED], lowest):
+            raise _build_pairing_error(name, outputs, labels)
 
 
 def _may_broadcast(outputs: Tensor, labels: Tensor) -> bool:
@@ -229,8 +381,9 @@ def _ignores_order(function: Callable[..., Any], outputs: Tensor, labels: Tensor
     flags = (torch.arange(count) >= count // 2).to(labels)
 
     def is_symmetric(shaped: Tensor) -> bool:
-        values = (float(function(rising, each)) for each in (shaped, shaped.flip(0)))
-        return math.isclose(*values, rel_tol=1e-5)
+        forward = float(function(rising, shaped))
+        backward = float(function(rising, shaped.flip(0)))
+        return math.isclose(forward, backward, rel_tol=1e-5)
 
     try:
         return is_symmetric(flags.view_as(labels)) and not is_symmetric(flags.view_as(outputs))
@@ -238,13 +391,19 @@ def _ignores_order(function: Callable[..., Any], outputs: Tensor, labels: Tensor
         return False  # the function does not accept the made-up values
 
 
-def has_unclear_flags(objective: Objective, predictions: Predictions, batch: Batch, outputs: Any) -> bool:
+def _has_unclear_flags(objective: Objective, predictions: Predictions, batch: Batch, outputs: Any) -> bool:
     """Return whether flags may be (N, T, K), (N, K, T) or (N, H, W). Those of an image's size are its mask."""
     if predictions.kind != "flags":
         return False
-    selected, labels = select_compared(objective, outputs, batch.labels)
+
+    if isinstance(batch.inputs, dict):
+        inputs = list(batch.inputs.values())
+    elif isinstance(batch.inputs, tuple | list):
+        inputs = list(batch.inputs)
+    else:
+        inputs = [batch.inputs]
     sizes = predictions.labels.shape[2:]
-    given = batch.inputs.values() if isinstance(batch.inputs, dict) else batch.inputs
-    inputs = given if isinstance(batch.inputs, dict | tuple | list) else [given]
     is_mask = any(isinstance(each, Tensor) and sizes in (each.shape[2:], each.shape[1:-1]) for each in inputs)
+
+    selected, labels = select_compared(objective, outputs, batch.labels)
     return max(find_scores(selected).dim(), labels.dim()) == 3 and 1 not in sizes and not is_mask

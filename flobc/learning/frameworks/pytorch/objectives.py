@@ -19,7 +19,8 @@ _NAMES = ("logits", "prediction_outputs", "predictions", "out")
 def find_scores(outputs: Any) -> Tensor:
     """Return the tensor that is compared with the labels: the output, its ``logits``, or the first item of a tuple.
 
-    **Raises** UsageError if there is no such tensor.
+    Raises:
+        UsageError: There is no such tensor.
     """
     if isinstance(outputs, Tensor):
         return outputs
@@ -29,6 +30,7 @@ def find_scores(outputs: Any) -> Tensor:
             return field
     if isinstance(outputs, tuple | list) and outputs and isinstance(outputs[0], Tensor):
         return outputs[0]
+
     names = ", ".join(map(str, outputs)) if isinstance(outputs, Mapping) else type(outputs).__name__
     raise UsageError(
         "The model's output has no scores to compare with the labels. It should be a tensor, or have one of the fields "
@@ -67,7 +69,8 @@ class Objective:
         select: Gets the output and the labels, and returns the scores and labels that metrics compare. Metrics need it
             if the model returns several outputs, or if the labels hold several targets.
 
-    **Raises** UsageError if ``answers`` is none of these.
+    Raises:
+        UsageError: ``answers`` is none of these.
 
     Examples:
         >>> import torch
@@ -102,7 +105,7 @@ def _compute_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
 
 
 def compute_stack_losses(loss: Measure, outputs: Any, labels: Tensor) -> Tensor:
-    """Return the loss of each of M models on its own batch: (M,). **Shapes**: outputs and labels (M, B, ...)."""
+    """Return the loss of each of M models on its own batch, (M,). Outputs and labels have the shape (M, B, ...)."""
     is_plain = isinstance(outputs, Tensor) and outputs.dim() == 3 and outputs.shape[:2] == labels.shape
     if loss is _compute_cross_entropy and is_plain and not labels.is_floating_point():
         # Under vmap, torch computes cross entropy in Python, which takes as long as a small model.
@@ -116,40 +119,45 @@ def align_classes(outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
     """Return scores with the classes in dimension 1, as torch's losses expect, and the matching labels.
 
     Models of sequences have the classes last: (N, T, C) for labels (N, T).
+
+    Raises:
+        UsageError: The shapes do not fit, or leave open which dimension holds the classes.
     """
     scores = find_scores(outputs)
-    if labels.is_floating_point() and labels.dim() == scores.dim() - 1:
-        raise UsageError(
-            "Cross entropy needs class numbers, but the labels are real numbers; give whole ones (labels.astype(int)), "
-            "or use loss='mse'."
-        )
     if labels.is_floating_point():  # a probability for each class
-        return scores, _require_fit(labels.shape == scores.shape, scores, labels)
+        if labels.dim() == scores.dim() - 1:
+            raise UsageError(
+                "Cross entropy needs class numbers, but the labels are real numbers; give whole ones "
+                "(labels.astype(int)), or use loss='mse'."
+            )
+        _require_fit(labels.shape == scores.shape, scores, labels)
+        return scores, labels
+
     if labels.dim() == 2 and labels.shape[1] == 1 and scores.dim() == 2:
         labels = labels[:, 0]
     _require_fit(scores.dim() == labels.dim() + 1, scores, labels)
     if scores.dim() == 2:
         return scores, labels
-    second = scores.shape[2:] == labels.shape[1:]
-    last = scores.shape[:-1] == labels.shape
-    if second and last and scores is outputs:
+
+    may_be_second = scores.shape[2:] == labels.shape[1:]
+    may_be_last = scores.shape[:-1] == labels.shape
+    if may_be_second and may_be_last and scores is outputs:
         raise UsageError(
             f"It is unclear which dimension of the model's output holds the classes: for outputs {tuple(scores.shape)} "
             f"and labels {tuple(labels.shape)}, it may be the second or the last. If it is the last, return a "
             "dictionary with 'logits'; otherwise give the task an Objective."
         )
-    _require_fit(second or last, scores, labels)
-    return scores.movedim(-1, 1) if last else scores, labels
+    _require_fit(may_be_second or may_be_last, scores, labels)
+    return (scores.movedim(-1, 1) if may_be_last else scores), labels
 
 
-def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> Tensor:
-    if fits:
-        return labels
-    raise UsageError(
-        f"The model's output {tuple(scores.shape)} does not fit the labels {tuple(labels.shape)}: cross entropy needs "
-        "one score per class for each label. Change what the model returns. For several yes-or-no labels per example, "
-        "use loss='binary_cross_entropy'; for numbers, use loss='mse'."
-    )
+def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> None:
+    if not fits:
+        raise UsageError(
+            f"The model's output {tuple(scores.shape)} does not fit the labels {tuple(labels.shape)}: cross entropy "
+            "needs one score per class for each label. Change what the model returns. For several yes-or-no labels per "
+            "example, use loss='binary_cross_entropy'; for numbers, use loss='mse'."
+        )
 
 
 def _evaluate_classes(by_class: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
@@ -165,6 +173,7 @@ def _evaluate_classes(by_class: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]
     else:
         logarithms = functional.log_softmax(by_class, 1)
     losses = logarithms.gather(1, index).squeeze(1).neg().sum(1) / len(labels)
+
     greatest = by_class.amax(1, keepdim=True)
     right = by_class.gather(1, index) == greatest
     # Count the classes below the greatest score. Their sign is -1, and the greatest has sign 0. The sum of the signs
@@ -188,12 +197,17 @@ def _compute_binary_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
 
 def has_same_layout(scores: Tensor, labels: Tensor) -> bool:
     """Return whether reshaping pairs each score with its label. It does not if dimensions are in another order."""
-    ours, theirs = ([size for size in each.shape if size != 1] for each in (scores, labels))
+    ours = [size for size in scores.shape if size != 1]
+    theirs = [size for size in labels.shape if size != 1]
     return scores.numel() == labels.numel() and (ours == theirs or len(ours) != len(theirs))
 
 
 def fit_numbers(outputs: Any, labels: Tensor) -> Tensor:
-    """Return the model's scores in the shape of the labels. **Raises** UsageError if they do not fit."""
+    """Return the model's scores in the shape of the labels.
+
+    Raises:
+        UsageError: There is not one score for each label.
+    """
     answers = find_scores(outputs)
     if not has_same_layout(answers, labels):
         raise UsageError(

@@ -42,9 +42,11 @@ class Behaviour:
         """Return how the outputs of ``other`` differ by more than rounding, or None."""
         distance = math.inf
         if self.outputs.shape == other.outputs.shape:
-            distance = math.sqrt(((other.outputs - self.outputs) ** 2).sum() / max((self.outputs**2).sum(), 1e-24))
+            squared_error = ((other.outputs - self.outputs) ** 2).sum()
+            distance = math.sqrt(squared_error / max((self.outputs**2).sum(), 1e-24))
         if distance <= self.tolerance:
             return None
+
         names = [name for name, value in self.constants.items() if other.constants.get(name, value) != value]
         cause = f", and it has other values in {', '.join(names[:4])}" if names else ""
         return f"its outputs differ from those of the chain's model by {distance:.1%}{cause}"
@@ -53,13 +55,12 @@ class Behaviour:
 def list_constants(module: nn.Module) -> dict[str, object]:
     """Return what a module holds outside its state dict: numbers as texts, arrays as digests, and lists of these."""
     known = set(map(id, module.state_dict(keep_vars=True).values()))
-    return {
-        name: value
-        for path, layer in module.named_modules()
-        for key, attribute in (*vars(layer).items(), *layer.named_buffers(recurse=False))
-        if key not in ("training", "_buffers")
-        for name, value in _list_constants(f"{path}.{key}".lstrip("."), attribute, known)
-    }
+    constants: dict[str, object] = {}
+    for path, layer in module.named_modules():
+        for key, attribute in (*vars(layer).items(), *layer.named_buffers(recurse=False)):
+            if key not in ("training", "_buffers"):
+                constants.update(_list_constants(f"{path}.{key}".lstrip("."), attribute, known))
+    return constants
 
 
 def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str, bytes]:
@@ -70,11 +71,13 @@ def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str,
         # Their values follow from a configuration or from weights, in ways that change between versions.
         if type(layer).__module__.startswith(("transformers.", "peft.", "bitsandbytes.", "torchmetrics.")):
             continue
+
         attributes = {} if type(layer).__module__.startswith("flobc.") else vars(layer)
         for key, value in (*attributes.items(), *layer.named_buffers(recurse=False)):
             # Pruning and spectral_norm derive a weight from KEY_orig. Lightning's example is only for its summary.
             is_left_out = id(value) in known or hasattr(layer, f"{key}_orig") or key.endswith("example_input_array")
-            if not is_left_out and (array := _as_array(value, with_floats)) is not None:
+            array = None if is_left_out else _as_array(value, with_floats)
+            if array is not None:
                 digests[f"{path}.{key}".lstrip(".")] = digest_numbers(array)
     return digests
 
@@ -87,6 +90,7 @@ def _as_array(value: Any, with_floats: bool) -> npt.NDArray[Any] | None:
         return real.to("cpu", torch.float64 if real.is_floating_point() else torch.int64, copy=True).numpy()
     if isinstance(value, np.ndarray):
         return value if value.dtype.kind in "biuf" else None
+
     items = value if isinstance(value, list | tuple) and value else [value]
     return np.array(items) if with_floats and all(isinstance(each, float | np.floating) for each in items) else None
 
@@ -95,9 +99,11 @@ def observe(module: nn.Module, run: Run) -> Behaviour:
     """Run a module in evaluation mode, always with the same random numbers."""
     stored = [each for each in module.state_dict(keep_vars=True).values() if isinstance(each, Tensor)]
     constants = list_constants(module)
+
     ModuleState(module, stored).seed_generators(CHECK_SEED)
     with own_randomness(CHECK_SEED), torch.no_grad():
         flat = [view_as_floats(each.detach()).reshape(-1) for each in _list_tensors(run(module.eval()))]
+
     parts = [each[:: len(each) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for each in flat]
     outputs = np.nan_to_num(np.concatenate([np.empty(0), *parts]), posinf=0, neginf=0)
     is_half = any(each.dtype in (torch.float16, torch.bfloat16) for each in stored)

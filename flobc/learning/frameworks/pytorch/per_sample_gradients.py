@@ -45,9 +45,18 @@ IterateGradients = Callable[[Vector, Examples], Iterator[npt.NDArray[np.float32]
 
 @dataclass(frozen=True)
 class PerSampleGradients:
-    """Computes the gradients of single examples for the task ``name``.
+    """Computes the gradients of single examples for a task.
 
     The module is in evaluation mode. So dropout is off, because it would only add more noise.
+
+    Attributes:
+        name: The task's name, for messages.
+        info: The model's tensors.
+        traits: How the model behaves, which decides whether ``vmap`` can compute it.
+        objective: The loss.
+        load_replica: Returns this thread's module, loaded with a vector.
+        open_batches: Turns examples into batches for a device and a dtype.
+        part_sizes: The task's cache of how many examples ``vmap`` gets at once, by the shape of their features.
     """
 
     name: str
@@ -57,26 +66,20 @@ class PerSampleGradients:
     load_replica: Callable[[Vector, Examples], FlatModule]
     open_batches: Callable[[Examples, torch.device, torch.dtype], BatchSource]
     part_sizes: dict[str, int]
-    """A cache of how many examples ``vmap`` gets at once, by the shape of their features."""
 
     def validate(self, few: Examples, build_vector: Callable[[], Vector], iterate: IterateGradients) -> None:
-        """Check with a few examples that the task's ``iterate`` treats each by itself. **Raises** UsageError."""
-        if self.traits.moving:
-            raise UsageError(
-                f"{self.name} cannot train with differential privacy, because its model writes to the tensor "
-                f"{min(self.traits.moving)}, which would reveal examples without noise. Remove that from the model."
-            )
-        if isinstance(few, DatasetExamples) and few.weights is not None:
-            raise UsageError(
-                f"{self.name} cannot train with differential privacy and a weighted sampler, because the guarantee "
-                "needs the same chance for every example; leave out the sampler."
-            )
-        if isinstance(few, DatasetExamples) and not is_repeatable(few):
-            raise UsageError(
-                f"{self.name} cannot train with differential privacy, because its dataset draws from a generator that "
-                "FLoBC cannot seed, so one example could change the transforms of all others. Make the generator an "
-                "attribute of the dataset, or use the default torch or NumPy generator."
-            )
+        """Check that the task treats each example by itself.
+
+        Args:
+            few: The examples to try.
+            build_vector: Returns the model to try, float32 of shape (D,).
+            iterate: The task's ``iterate_gradients``, which a subclass may have replaced.
+
+        Raises:
+            UsageError: The model, the loss or the dataset lets examples affect each other.
+        """
+        self._validate_no_leak(few)
+
         try:
             vector = build_vector()
             replica = self.load_replica(vector, few)
@@ -85,6 +88,7 @@ class PerSampleGradients:
             if isinstance(source, DatasetBatches):  # with the same fixed transforms as the batch
                 gradients = (self._differentiate(replica, vector, one, draws=True) for one in source.split(1))
             alone = np.concatenate(list(gradients))
+
             batch = next(source.split(len(few)))
             # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
             together = None if self.traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
@@ -93,6 +97,7 @@ class PerSampleGradients:
                 f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
                 f"one example ({describe_origin(error)}). Let it treat each example by itself."
             ) from error
+
         tolerance = _HALF_TOLERANCE if replica.dtype.itemsize < 4 else _TOLERANCE
         if not _is_separable(alone, together, tolerance):
             raise UsageError(
@@ -101,32 +106,53 @@ class PerSampleGradients:
                 "contrastive losses do; use one that treats each example by itself."
             )
 
-    def iterate(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
-        """Yield the gradient of each example's loss, in parts whose memory does not grow with the number of examples.
-
-        **Shapes**: (N, D).
-        """
-        replica = self.load_replica(vector, examples)
-        batch = self.open_batches(examples, replica.flat.device, replica.dtype)
-        if isinstance(batch, DatasetBatches):
-            for one, seed in batch.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
-                yield self._differentiate(replica, vector, one, seed, draws=self.traits.draws_evaluation)
+    def _validate_no_leak(self, few: Examples) -> None:
+        """Refuse the ways in which an example could affect an update besides through its own gradient."""
+        if self.traits.moving:
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because its model writes to the tensor "
+                f"{min(self.traits.moving)}, which would reveal examples without noise. Remove that from the model."
+            )
+        if not isinstance(few, DatasetExamples):
             return
+
+        if few.weights is not None:
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy and a weighted sampler, because the guarantee "
+                "needs the same chance for every example; leave out the sampler."
+            )
+        if not is_repeatable(few):
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because its dataset draws from a generator that "
+                "FLoBC cannot seed, so one example could change the transforms of all others. Make the generator an "
+                "attribute of the dataset, or use the default torch or NumPy generator."
+            )
+
+    def iterate(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
+        """Yield the gradient of each example's loss, in parts of shape (N, D) that do not grow with the examples."""
+        replica = self.load_replica(vector, examples)
+        source = self.open_batches(examples, replica.flat.device, replica.dtype)
+        draws = self.traits.draws_evaluation
+        if isinstance(source, DatasetBatches):
+            for one, seed in source.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
+                yield self._differentiate(replica, vector, one, seed, draws=draws)
+            return
+
         shape = describe_features(examples.features)
         if shape not in self.part_sizes:
             is_pure = self.traits.is_function(training=False)
-            self.part_sizes[shape] = self._choose_part_size(replica, next(batch.split(1))) if is_pure else 0
+            self.part_sizes[shape] = self._choose_part_size(replica, next(source.split(1))) if is_pure else 0
+
         if self.part_sizes[shape]:
             names = self._list_names()
-            for part in batch.split(self.part_sizes[shape]):
+            for part in source.split(self.part_sizes[shape]):
                 yield _compute_gradients(replica.module.eval(), names, self.objective, part).cpu().numpy()
             return
-        model = hashlib.sha256(vector.tobytes()).digest()
-        for row, one in enumerate(batch.split(1)):
-            digest = hashlib.sha256(model + examples[row : row + 1].digest().encode()).digest()
-            yield self._differentiate(
-                replica, vector, one, int.from_bytes(digest[:8]), draws=self.traits.draws_evaluation
-            )
+
+        model_digest = hashlib.sha256(vector.tobytes()).digest()
+        for row, one in enumerate(source.split(1)):
+            digest = hashlib.sha256(model_digest + examples[row : row + 1].digest().encode()).digest()
+            yield self._differentiate(replica, vector, one, int.from_bytes(digest[:8]), draws=draws)
 
     def _choose_part_size(self, replica: FlatModule, example: Batch) -> int:
         """Return how many examples ``vmap`` should get at once, or 0 if it cannot compute this model."""
@@ -137,13 +163,14 @@ class PerSampleGradients:
                 _compute_gradients(module, self._list_names(), self.objective, example)
         except Exception:  # vmap raises many kinds of errors; a fault of the model itself occurs again in the loop
             return 0
+
         activations = _count_activations(module, self.objective, example)
         return max(1, _NUMBERS_PER_PART // (len(replica.flat) + activations))
 
     def _differentiate(
         self, replica: FlatModule, vector: Vector, batch: Batch, seed: int = 0, *, draws: bool = False
     ) -> npt.NDArray[np.float32]:
-        """Return the gradient of a batch's loss, which no earlier call affects. **Shapes**: (1, D)."""
+        """Return the gradient of a batch's loss, of shape (1, D). No earlier call affects it."""
         replica.restore(vector, seed)
         module = replica.module.eval()
         with replica.seeded(seed, draws or replica.recomputes), replica.drawing():
@@ -151,6 +178,7 @@ class PerSampleGradients:
             if not loss.requires_grad:
                 return np.zeros((1, len(vector)), np.float32)
             replica.differentiate(loss)
+
         with torch.no_grad():
             replica.collect()
         return replica.gradient.cpu().numpy()[None].copy()
@@ -190,7 +218,12 @@ def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float
     """Return whether the gradient of a batch is a weighted sum of its examples' gradients, of which some are not 0.
 
     Any weights are accepted, because the mean over tokens weights each text by its length. Without any gradient, a
-    training would publish only noise. **Shapes**: ``alone`` (N, D), ``together`` (D,) or None if it is unknown.
+    training would publish only noise.
+
+    Args:
+        alone: The gradient of each example, of shape (N, D).
+        together: That of their batch, of shape (D,), or None if it is unknown.
+        tolerance: The share of a gradient's norm that rounding can explain.
     """
     is_finite = np.isfinite(alone).all(axis=1)
     if not (is_finite & alone.any(axis=1)).any():
@@ -199,11 +232,13 @@ def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float
         return True
     if not (is_finite.all() and np.isfinite(together).all()):
         return True  # an example has a missing value; training leaves it out
+
     step = max(1, len(together) // _COMPARED) | 1  # odd, because most layers have an even width
     single = alone[:, ::step].T.astype(np.float64)
     whole = together[::step].astype(np.float64)
     rest = whole - single @ np.linalg.lstsq(single, whole)[0]
-    return bool(np.linalg.norm(rest) <= tolerance * max(np.linalg.norm(whole), np.linalg.norm(single) / len(alone)))
+    scale = max(np.linalg.norm(whole), np.linalg.norm(single) / len(alone))
+    return bool(np.linalg.norm(rest) <= tolerance * scale)
 
 
 def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:
@@ -221,7 +256,7 @@ def _compute_loss(
 
 
 def _compute_gradients(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
-    """Return the gradients of the tensors ``names``, one row per example. **Shapes**: (N, D)."""
+    """Return the gradients of the tensors ``names``, one row per example: (N, D)."""
 
     def compute_loss(weights: dict[str, Tensor], inputs: Any, labels: Tensor) -> Tensor:
         # The model gets a batch of one example, so no example can affect another one.

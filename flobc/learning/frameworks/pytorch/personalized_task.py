@@ -39,8 +39,8 @@ class PersonalizedTask(TorchTask):
         tokenizer: As for ``TorchTask``.
         local_layers: Names of layers or tensors in the module's state dict. They may contain ``*``, as in ``*.bn*``.
 
-    **Raises** UsageError if a name matches no trained tensor, or no layer is shared. This is found when the model is
-    built.
+    Raises:
+        UsageError: A name matches no trained tensor, or no layer is shared. This is found when the model is built.
 
     Examples:
         >>> from torch import nn
@@ -57,7 +57,11 @@ class PersonalizedTask(TorchTask):
     local_layers: Sequence[str] = field(kw_only=True)
 
     def model_info(self) -> ModelInfo:
-        """Return the module's tensors. **Raises** UsageError if ``local_layers`` do not fit them."""
+        """Return the module's tensors, the local ones included.
+
+        Raises:
+            UsageError: A name in ``local_layers`` matches no tensor, or no trained tensor is shared.
+        """
         info = super().model_info()
         if not hasattr(self, "_places"):
             self._places = self._find_places(info)
@@ -65,8 +69,9 @@ class PersonalizedTask(TorchTask):
 
     def _find_places(self, info: ModelInfo) -> dict[str, tuple[slice, tuple[int, ...]]]:
         """Return the coordinates and the shape of each local tensor."""
+        layers = [self.local_layers] if isinstance(self.local_layers, str) else self.local_layers
         places: dict[str, tuple[slice, tuple[int, ...]]] = {}
-        for layer in [self.local_layers] if isinstance(self.local_layers, str) else self.local_layers:
+        for layer in layers:
             found = {
                 tensor.name: (slice(start, stop), tensor.shape)
                 for tensor, start, stop in info.layout
@@ -76,26 +81,48 @@ class PersonalizedTask(TorchTask):
                 names = ", ".join(tensor.name for tensor, _, _ in info.layout[-6:])
                 raise UsageError(f"The model of {self.name} trains no layer {layer!r}; its last tensors are {names}.")
             places |= found
+
         if all(tensor.name in places for tensor in info.tensors if tensor.kind == "train"):
             raise UsageError(f"All layers of {self.name} are local, so trainers would share nothing; name fewer.")
         return places
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Train like a trainer in its first round."""
+        """Train like a trainer in its first round, whose local layers are still the chain's.
+
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The trainer's shard.
+            settings: How long to train, and with which optimizer.
+            seed: The source of all random numbers.
+
+        Returns:
+            The trained model, with the local layers of ``vector``.
+        """
         result = super().train(vector, examples, settings, seed)
         return replace(result, vector=self._combine(shared=result.vector, local=vector))
 
     def train_with_state(
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
-        """Train with the local layers in ``state``, a safetensors file, and return them apart from the vector.
+        """Train with the trainer's own local layers.
 
-        **Shapes**: ``vector`` (D,). **Raises** DataError if ``state`` holds other layers.
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The trainer's shard.
+            settings: How long to train, and with which optimizer.
+            seed: The source of all random numbers.
+            state: The local layers as a safetensors file. It is empty in the first training.
+
+        Returns:
+            The trained model with the local layers of ``vector``, and the trained local layers as the new state.
+
+        Raises:
+            DataError: ``state`` holds other layers.
         """
         from safetensors import SafetensorError  # noqa: PLC0415 - only needed here
         from safetensors.numpy import load, save  # noqa: PLC0415
 
-        self.model_info()
+        self.model_info()  # finds the places of the local layers
         start = vector.copy()
         if state:
             try:
@@ -106,9 +133,11 @@ class PersonalizedTask(TorchTask):
                 raise DataError(
                     f"A trainer's stored local layers do not fit {self.name} ({error}); restore or delete its state."
                 ) from error
+
         result = super().train(start, examples, settings, seed)
         if not np.isfinite(result.vector).all():
             return result, state  # such an update is never published, and must not spoil later trainings
+
         layers = {name: result.vector[place].reshape(shape) for name, (place, shape) in self._places.items()}
         return replace(result, vector=self._combine(shared=result.vector, local=vector)), save(layers)
 
@@ -119,32 +148,61 @@ class PersonalizedTask(TorchTask):
         return combined
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
-        """Fit the local layers to half of the examples, and score the other half."""
+        """Fit the local layers to half of the examples, and score the other half.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: A validator's shard, or the test set. Fewer than four are all scored, without any fitting.
+        """
         return super().evaluate(*self._fit(vector, examples))
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
-        """Score like :meth:`evaluate`, and compute the metric ``name`` on the same half."""
+        """Score like :meth:`evaluate`, and compute one metric on the same half.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: A validator's shard, or the test set.
+            name: The metric that the genesis names.
+        """
         return super().evaluate_with_metric(*self._fit(vector, examples), name)
 
     def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-        """Score like :meth:`evaluate`, but let BatchNorm use the statistics of the examples."""
+        """Score like :meth:`evaluate`, but let BatchNorm use the statistics of the examples.
+
+        Args:
+            vectors: The M models, float32 of shape (D,) each. Each gets its own local layers.
+            examples: A validator's shard.
+        """
         return [self._evaluate(*self._fit(vector, examples), judged=len(examples) > 2) for vector in vectors]
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
-        """Fit the local layers to half of the examples, and return the task's metrics on the other half."""
+        """Fit the local layers to half of the examples, and return ``loss`` and the task's metrics on the other half.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: The test set, or a site's part of it.
+        """
         return super().measure(*self._fit(vector, examples))
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
-        """Fit the local layers to half of the examples, and return what is wrong with the model on the other half."""
+        """Fit the local layers to half of the examples, and return what is wrong with the model on the other half.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            test: The test set.
+            is_private: Whether the model was trained with differential privacy, which this task refuses.
+        """
         return super().list_advice(*self._fit(vector, test), is_private=is_private)
 
     def _fit(self, vector: Vector, examples: Examples) -> tuple[Vector, Examples]:
         """Return the model with local layers for these examples, and the examples that it has not seen."""
         if len(examples) < 4:  # BatchNorm needs two examples in each half
             return vector, examples
+
         info = self.model_info()
         order = np.random.default_rng(_FITTING_SEED).permutation(len(examples))
         seen, unseen = (examples[rows] for rows in np.array_split(order, 2))
+
         learnt = [tensor.name for tensor in info.tensors if tensor.kind == "train" and tensor.name in self._places]
         with self._explained(seen):
             only = [self._places[name][0] for name in learnt]
@@ -152,7 +210,11 @@ class PersonalizedTask(TorchTask):
         return self._combine(shared=vector, local=fitted), unseen
 
     def require_gradients(self) -> None:
-        """Refuse differential privacy. **Raises** UsageError."""
+        """Refuse differential privacy.
+
+        Raises:
+            UsageError: Always, because the local layers learn without noise.
+        """
         raise UsageError(
             f"{self.name} cannot train with differential privacy, because its local layers learn from all examples "
             "without noise and affect every gradient; use a TorchTask."

@@ -47,7 +47,11 @@ def get_local(tensor: Any) -> Tensor:
 
 
 def validate_single_rank(module: nn.Module) -> None:
-    """Check that a module computes without other processes. **Raises** UsageError."""
+    """Check that a module computes without other processes.
+
+    Raises:
+        UsageError: It is sharded or replicated over several ranks.
+    """
     parameters: list[Any] = list(filter(is_distributed, module.parameters()))
     wrappers: list[Any] = [part for part in module.modules() if isinstance(part, nn.parallel.DistributedDataParallel)]
     sizes = [each.device_mesh.size() for each in parameters] + [each.process_group.size() for each in wrappers]

@@ -1,15 +1,17 @@
 """Bring a model's outputs and their labels into one form, from which every metric is computed.
 
-Theory of operation: a shape does not say what an output means. One column may be a number, a logit or a probability.
+**Theory of operation.** A shape does not say what an output means. A column may be a number, a logit or a probability.
 So outputs are read only if the loss defines their meaning, or an ``Objective`` declares it. Otherwise there are no
 predictions, and no metric that needs them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
@@ -36,9 +38,12 @@ _TINY = 1e-300
 
 @dataclass(frozen=True)
 class Predictions:
-    """The scores of a batch and their labels. Scores of classes and flags are logits.
+    """The scores of a batch and their labels.
 
-    **Shapes**: for ``classes``, scores (N, C, ...) and class numbers (N, ...); otherwise (N, K, ...) each.
+    Attributes:
+        kind: What the model predicts: one of C ``classes``, K yes-or-no ``flags``, or K ``numbers``.
+        scores: Logits of shape (N, C, ...) for classes and (N, K, ...) for flags; or numbers, (N, K, ...).
+        labels: Class numbers of shape (N, ...); otherwise they have the shape of ``scores``.
     """
 
     kind: Kind
@@ -92,16 +97,21 @@ def has_background_channel(objective: Objective, predictions: Predictions) -> bo
     """Return whether the first of several masks is the background: MONAI's loss says so, or the labels are one-hot."""
     if predictions.kind != "flags" or not predictions.is_mask or predictions.scores.shape[1] == 1:
         return False
+
     loss = get_given(objective).given
     parts = loss.modules() if isinstance(loss, nn.Module) and objective.select is None else ()
-    is_declared = any(not getattr(part, "include_background", True) for part in parts)
-    return is_declared or bool((predictions.targets.sum(1) == 1)[predictions.known.all(1)].all())
+    if any(not getattr(part, "include_background", True) for part in parts):
+        return True
+
+    is_one_hot = predictions.targets.sum(1) == 1
+    return bool(is_one_hot[predictions.known.all(1)].all())
 
 
 def select_compared(objective: Objective, outputs: Any, labels: Labels) -> tuple[Any, Any]:
     """Return the outputs and labels that metrics compare."""
     if objective.select is None:
         return outputs, labels
+
     outputs, chosen = objective.select(outputs, unwrap_labels(labels))
     if isinstance(chosen, Tensor):
         return outputs, chosen if chosen.is_floating_point() or isinstance(labels, Tensor) else chosen.long()
@@ -112,23 +122,31 @@ def select_compared(objective: Objective, outputs: Any, labels: Labels) -> tuple
 def read_predictions(objective: Objective, outputs: Any, labels: Labels) -> Predictions | None:
     """Return the predictions for a batch, or None if the meaning of the outputs is not known.
 
-    **Raises** UsageError if the shapes of outputs and labels do not fit this meaning.
+    Raises:
+        UsageError: The shapes of outputs and labels do not fit this meaning.
+        DataError: The labels are not one tensor.
     """
     answers = objective.answers
     if answers is None:
-        return _read_model_output(outputs, labels) if objective.feeds_labels and isinstance(labels, Tensor) else None
+        has_own_loss = objective.feeds_labels and isinstance(labels, Tensor)
+        return _read_model_output(outputs, require_tensor(labels)) if has_own_loss else None
+
     outputs, selected = select_compared(objective, outputs, labels)
     labels = require_tensor(selected)
     if answers in ("classes", "class_probabilities"):
         scores, labels = _read_classes(objective, outputs, labels)
         return Predictions("classes", scores if answers == "classes" else _compute_logarithm(scores), labels)
+
     scores = find_scores(outputs)
     _require_fit(has_same_layout(scores, labels), scores, labels)
+    if answers == "numbers":
+        return _pair("numbers", scores, labels)
+
     if answers == "flag_probabilities":
         scores = _compute_logarithm(scores) - _compute_logarithm(1 - scores.double())
-    if answers != "numbers" and get_ignored(objective) != IGNORED:
+    if get_ignored(objective) != IGNORED:
         labels = labels.masked_fill(labels == get_ignored(objective), IGNORED)
-    return _pair("numbers" if answers == "numbers" else "flags", scores, labels)
+    return _pair("flags", scores, labels)
 
 
 def read_outcomes(objective: Objective, outputs: Any, labels: Labels, *, is_survival: bool) -> Outcomes | None:
@@ -138,15 +156,28 @@ def read_outcomes(objective: Objective, outputs: Any, labels: Labels, *, is_surv
         risks = find_scores(outputs).cpu().double().flatten().numpy()
         observed = require_tensor(selected).cpu().double().numpy()
         return Outcomes("survival", risks, observed) if observed.shape == (len(risks), 2) else None
+
     found = read_predictions(objective, outputs, labels)
     if found is None or found.scores.dim() != 2 or found.labels.numel() != len(found.scores) or not found.known.all():
         return None
+
     scores = found.scores.cpu().double()
     targets = found.targets.cpu().flatten()
     if found.kind == "numbers":
         return Outcomes("number", scores.flatten().numpy(), targets.double().numpy())
-    logits = scores if found.kind == "classes" else functional.pad(scores, (1, 0))
+    logits = scores if found.kind == "classes" else functional.pad(scores, (1, 0))  # "no" gets the logit 0
     return Outcomes("classes", logits.numpy(), targets.numpy())
+
+
+def join_outcomes(batches: Sequence[Outcomes | None], examples: int) -> Outcomes | None:
+    """Return the outcomes of all batches as one, or None unless they have one for each of this many examples."""
+    parts = [part for part in batches if part is not None]
+    if len(parts) < len(batches) or sum(len(part.observed) for part in parts) != examples:
+        return None
+
+    predicted = np.concatenate([part.predicted for part in parts])
+    observed = np.concatenate([part.observed for part in parts])
+    return Outcomes(parts[0].kind, predicted, observed)
 
 
 def _compute_logarithm(probabilities: Tensor) -> Tensor:
@@ -154,6 +185,7 @@ def _compute_logarithm(probabilities: Tensor) -> Tensor:
 
 
 def _pair(kind: Kind, scores: Tensor, labels: Tensor) -> Predictions:
+    """Give scores and labels the same shape, (N, K, ...)."""
     shape = tuple(scores.shape if scores.dim() > labels.dim() else labels.shape)
     if len(shape) == 3 and kind == "numbers":  # a forecast: each time and quantity is its own target
         shape = (shape[0], shape[1] * shape[2])
@@ -163,12 +195,14 @@ def _pair(kind: Kind, scores: Tensor, labels: Tensor) -> Predictions:
 
 
 def _read_classes(objective: Objective, outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
+    """Return scores of shape (N, C, ...) and class numbers of shape (N, ...), with -100 for unknown ones."""
     scores = find_scores(outputs)
     if scores.dim() < 2 or scores.numel() == labels.numel() == len(labels) or _is_single_channel(scores, labels):
         raise UsageError(
             f"The model's output {tuple(scores.shape)} has one score per label, but classes need a score each; for "
             "yes-or-no labels use loss='binary_cross_entropy' or another loss with a sigmoid, and for numbers 'mse'."
         )
+
     if labels.shape == scores.shape:
         if not torch.allclose(labels.sum(1).float(), labels.new_ones((), dtype=torch.float32), atol=0.02):
             raise UsageError(
@@ -176,12 +210,14 @@ def _read_classes(objective: Objective, outputs: Any, labels: Tensor) -> tuple[T
                 "the second dimension; for yes-or-no labels use loss='binary_cross_entropy', and for numbers 'mse'."
             )
         return scores, labels.argmax(1)
+
     if labels.dim() == scores.dim():
         _require_fit(labels.shape[1] == 1, scores, labels)
         labels = labels[:, 0]
     labels = labels.masked_fill(labels.isnan() | (labels == get_ignored(objective)), IGNORED)
     if labels.is_floating_point() and not labels.frac().any():
         labels = labels.long()
+
     if get_given(objective).answers is None or labels.is_floating_point():
         return align_classes(outputs, labels)
     _require_fit(scores.shape[2:] == labels.shape[1:], scores, labels)  # torch and MONAI have the classes second
@@ -205,9 +241,11 @@ def _read_model_output(outputs: Any, labels: Tensor) -> Predictions | None:
     scores = find_field(outputs, "logits")
     if not isinstance(scores, Tensor):
         return None
+
     candidates = []
     if has_same_layout(scores, labels):
-        candidates = [_pair("flags", scores, labels)] if 0 <= labels.min() <= labels.max() <= 1 else []
+        if 0 <= labels.min() <= labels.max() <= 1:
+            candidates.append(_pair("flags", scores, labels))
         candidates.append(_pair("numbers", scores, labels))
     elif labels.is_floating_point():
         return None
@@ -215,20 +253,25 @@ def _read_model_output(outputs: Any, labels: Tensor) -> Predictions | None:
         if hasattr(outputs, "past_key_values"):
             return _shift(scores, labels)
         # Models for speech with the CTC loss use the same class of output as the oldest language models.
-        candidates = [_shift(scores, labels)] if scores.shape[:2] == labels.shape else []
+        if scores.shape[:2] == labels.shape:
+            candidates.append(_shift(scores, labels))
     elif scores.shape[:-1] == labels.shape:
-        candidates = [Predictions("classes", scores.movedim(-1, 1), labels)]
+        classes = Predictions("classes", scores.movedim(-1, 1), labels)
         if labels.dim() == 1 or type(outputs).__module__.startswith("transformers."):
-            return candidates[0]
-        candidates.append(_shift(scores, labels))
-    return next((each for each in candidates if _has_loss(each, find_field(outputs, "loss"))), None)
+            return classes
+        candidates = [classes, _shift(scores, labels)]
+
+    loss = find_field(outputs, "loss")
+    return next((candidate for candidate in candidates if _has_loss(candidate, loss)), None)
 
 
 def _shift(scores: Tensor, labels: Tensor) -> Predictions:
+    """Pair the scores at each position with the next token."""
     return Predictions("classes", scores[:, -labels.shape[1] : -1].movedim(-1, 1), labels[:, 1:])
 
 
 def _has_loss(predictions: Predictions, loss: object) -> bool:
+    """Return whether the usual loss for these predictions equals the model's own ``loss``."""
     rows = predictions.flatten()
     scores = rows.scores.float()
     if rows.kind != "classes":
@@ -238,8 +281,11 @@ def _has_loss(predictions: Predictions, loss: object) -> bool:
         return False
     else:
         expected = functional.cross_entropy(scores, rows.labels)
+
+    if not isinstance(loss, Tensor):
+        return False
     tolerance = max(1e-5, 4 * torch.finfo(rows.scores.dtype).eps)
-    return isinstance(loss, Tensor) and torch.allclose(loss.float().mean(), expected, tolerance, 1e-6, equal_nan=True)
+    return torch.allclose(loss.float().mean(), expected, rtol=tolerance, atol=1e-6, equal_nan=True)
 
 
 def count_correct(objective: Objective, outputs: Any, labels: Labels) -> Tensor:
@@ -247,8 +293,10 @@ def count_correct(objective: Objective, outputs: Any, labels: Labels) -> Tensor:
     if objective.correct is not None:
         right = objective.correct(outputs, unwrap_labels(labels)).double()
         return torch.stack([right.sum(), torch.ones_like(right).sum()])
+
     predictions = None if objective.answers == "numbers" else read_predictions(objective, outputs, labels)
     if predictions is None or predictions.kind == "numbers":
         return torch.zeros(2, dtype=torch.float64)
     known = predictions.known
-    return torch.stack([((predictions.decisions == predictions.targets) & known).sum(), known.sum()]).double()
+    right = (predictions.decisions == predictions.targets) & known
+    return torch.stack([right.sum(), known.sum()]).double()

@@ -1,6 +1,6 @@
 """Metrics of a model on the test set. Validators measure the first of them on their own data, too.
 
-Theory of operation: each metric has an accumulator, which gets the batches one by one. FLoBC's own metrics and
+**Theory of operation.** Each metric has an accumulator, which gets the batches one by one. FLoBC's own metrics and
 torchmetrics and MONAI objects add up what they need. Functions need all outputs at once, so these are kept for them.
 No metric is a mean of the metrics of batches or sites. A metric that the examples do not define is NaN.
 """
@@ -106,20 +106,31 @@ class _Batch:
         return None if predictions is None else predictions.to_cpu()
 
     def require(self, *kinds: str) -> Predictions:
+        """Return the predictions, which must be known and, if ``kinds`` are given, of one of them."""
         if self.predictions is None:
             raise ValueError(_UNKNOWN)
         if kinds and self.predictions.kind not in kinds:
             raise ValueError(f"it needs {' or '.join(kinds)}, but the model predicts {self.predictions.kind}")
         return self.predictions
 
+    def is_finite(self) -> bool:
+        # A model may rule a class out with a logit of minus infinity.
+        is_classes = self.predictions is not None and self.predictions.kind == "classes"
+        scores = self.require().scores.amax(1) if is_classes else self.raw[0]
+        return all(each.isfinite().all() for each in list_tensors(scores))
+
     def get_inputs(self, metric: Any) -> tuple[Any, Labels]:
+        """Return outputs and labels in the form that this metric takes."""
         origin = find_origin(metric)
         needs_masks = ".segmentation." in origin or (origin.startswith("monai.") and ".regression." not in origin)
         if origin and (needs_masks or self.predictions is not None):
             return build_inputs(metric, self.require())
+
         scores, labels = self.raw
-        if ".detection." in origin or not (origin or metric is compute_concordance):
+        is_users_own = not origin and metric is not compute_concordance
+        if is_users_own or ".detection." in origin:
             return scores, labels
+
         labels = require_tensor(labels)
         if origin and scores.numel() == labels.numel() == len(labels):
             scores = scores.reshape(labels.shape)
@@ -151,6 +162,8 @@ class _Accumulator:
 
 
 class _ScikitLearn(_Accumulator):
+    """Keeps the predictions for a scorer or a function in scikit-learn's form."""
+
     def update(self, batch: _Batch) -> None:
         predictions = batch.require()
         self._kind = predictions.kind
@@ -174,9 +187,11 @@ class _Stateful(_Accumulator):
         if batch.predictions is None and ".classification." in find_origin(self.metric):
             super().update(batch)  # torchmetrics would decide for each batch separately whether it holds logits
             return
+
         outputs, labels = batch.get_inputs(self.metric)
         if len(labels):
-            (self.metric if self._is_monai else self.metric.update)(outputs, unwrap_labels(labels))
+            add = self.metric if self._is_monai else self.metric.update
+            add(outputs, unwrap_labels(labels))
 
     def compute(self) -> Any:
         if self._parts:
@@ -222,29 +237,42 @@ class _Perplexity(_Accumulator):
 
 
 def count_classes(rows: Predictions) -> Tensor:
-    """Return how often each class is answered correctly, is answered, and is the label.
+    """Count how often each class is answered correctly, is answered, and is the label.
 
-    **Shapes**: ``rows`` are flattened; the result is (3, 1, C) for classes, and (3, K, 2) for K flags.
+    Args:
+        rows: Flattened predictions of C classes or of K flags.
+
+    Returns:
+        The counts, of shape (3, 1, C) for classes, and (3, K, 2) for flags.
     """
     width = rows.scores.shape[1]
     shape = (1, width) if rows.kind == "classes" else (width, 2)
-    offsets = 0 if rows.kind == "classes" else 2 * torch.arange(width)
-    found, wanted = ((each + offsets)[rows.known] for each in (rows.decisions, rows.targets))
+    offsets = 0 if rows.kind == "classes" else 2 * torch.arange(width)  # each flag has its own two bins
+
+    found = (rows.decisions + offsets)[rows.known]
+    wanted = (rows.targets + offsets)[rows.known]
     counts = [each.bincount(minlength=math.prod(shape)) for each in (found[found == wanted], found, wanted)]
     return torch.stack(counts).view(3, *shape).double()
 
 
 def compute_concordance(risks: Tensor, labels: Tensor) -> float:
-    """Return the share of comparable pairs in which the earlier event has the higher risk. Equal risks count half.
+    """Return the share of comparable pairs in which the earlier event has the higher risk (Harrell et al. 1982).
 
-    **Shapes**: ``risks`` (N,) or (N, 1); ``labels`` (N, 2): the time, and 1 for an event or 0 if it is censored.
-    **Raises** ValueError for other inputs. **Source**: Harrell et al. 1982.
+    Equal risks count half. Without a comparable pair, the result is NaN.
+
+    Args:
+        risks: The model's outputs, of shape (N,) or (N, 1).
+        labels: The time, and then 1 for an event or 0 if it is censored, of shape (N, 2).
+
+    Raises:
+        ValueError: The arguments have another form.
     """
     if labels.shape != (risks.numel(), 2) or not np.isin(labels[:, 1].numpy(), (0, 1)).all():
         raise ValueError(
             "it needs one risk per example, and labels (N, 2) with the time first and then 1 for an event or 0; "
             "arrange them so, or with the function 'select' of an Objective"
         )
+
     times, events = labels.numpy().T
     values = risks.double().flatten().numpy()
     lead = 0.0
@@ -267,9 +295,13 @@ _NAMED: dict[str, Callable[[], _Accumulator]] = {
 class MetricAccumulator:
     """Gets a model's outputs on the test set batch by batch, and computes the task's metrics.
 
-    With ``has_unclear_flags``, only metrics that treat all flags in the same way fit.
+    Args:
+        objective: The task's loss, which says what the outputs mean.
+        metrics: What to compute. Without any, the first batch decides: accuracy, Dice, R2, or only the loss.
+        has_unclear_flags: As in ``OutputMeaning``. Only metrics that treat all flags in the same way fit then.
 
-    All methods **raise** UsageError if a metric does not exist, or does not fit the task.
+    Raises:
+        UsageError: A metric does not exist. The methods raise it if a metric does not fit the task.
     """
 
     def __init__(self, objective: Objective, metrics: Metrics, *, has_unclear_flags: bool = False) -> None:
@@ -288,20 +320,26 @@ class MetricAccumulator:
             if not (isinstance(metric, str) and metric in _EVALUATED)
         }
 
-    def keep(self, outputs: Any, labels: Labels) -> None:
-        """Add one batch. **Raises** DataError if its labels are out of range."""
+    def update(self, outputs: Any, labels: Labels) -> None:
+        """Add one batch.
+
+        Raises:
+            DataError: Its labels are out of range.
+            UsageError: A metric does not fit the outputs.
+        """
         validate_signs(self._objective, labels)
         batch = _Batch(self._objective, outputs, labels)
-        if not self._metrics:
+        if not self._metrics:  # the defaults depend on the outputs
             self._choose(["accuracy"] if self._has_unclear_flags else _list_defaults(batch))
         if batch.predictions is not None:
             self._note_labels(batch.predictions)
+
         if self._accumulators and self._is_finite:
-            # A model may rule a class out with a logit of minus infinity.
-            is_classes = batch.predictions is not None and batch.predictions.kind == "classes"
-            scores = batch.require().scores.amax(1) if is_classes else batch.raw[0]
-            self._is_finite = all(each.isfinite().all() for each in list_tensors(scores))
-        for name, accumulator in self._accumulators.items() if self._is_finite else ():
+            self._is_finite = batch.is_finite()
+        if not self._is_finite:
+            return
+
+        for name, accumulator in self._accumulators.items():
             with _explained(name):
                 if self._has_unclear_flags and _separates_flags(accumulator):
                     raise ValueError(_UNCLEAR)
@@ -310,8 +348,12 @@ class MetricAccumulator:
     def _note_labels(self, predictions: Predictions) -> None:
         self._has_meaning = True
         validate_labels(self._objective, predictions, compute_label_range("test", predictions.labels.numpy(), IGNORED))
-        if len(self._extremes) < 2 and len(targets := predictions.targets[predictions.known]):
-            self._extremes |= {float(targets.min()), float(targets.max())}
+
+        # Two different labels are enough to know that not all are equal.
+        if len(self._extremes) < 2:
+            targets = predictions.targets[predictions.known]
+            if len(targets):
+                self._extremes |= {float(targets.min()), float(targets.max())}
 
     def compute(self, evaluation: Evaluation) -> dict[str, float]:
         """Return ``loss`` and all metrics by name. A metric is NaN if the model's output is not finite."""
@@ -329,11 +371,13 @@ class MetricAccumulator:
     def _compute_one(self, name: str) -> dict[str, float]:
         if not self._is_finite:
             return {name: math.nan}
+
         accumulator = self._accumulators[name]
         value = accumulator.compute()
         if isinstance(value, Mapping) and ".detection." in find_origin(accumulator.metric):
             value = value.get(name, next(iter(value.values())))  # the first, such as map, sums up the others
             value = math.nan if value.eq(-1).all() else value  # COCO's mark for a value without any box
+
         values = _name_values(name, value)
         is_uniform = len(self._extremes) == 1 and is_undefined(accumulator.metric, *self._extremes)
         return dict.fromkeys(values, math.nan) if is_uniform else values
@@ -346,8 +390,11 @@ def _separates_flags(accumulator: _Accumulator) -> bool:
 
 def choose_chain_metric(objective: Objective, metrics: Metrics) -> ChainMetric | None:
     """Return the first metric, or else the one that the loss implies. Parties without data must find the same."""
-    for name, metric in name_metrics(metrics).items():
-        return None if name == "loss" else ChainMetric(name, find_direction(metric))
+    named = name_metrics(metrics)
+    if named:
+        name = next(iter(named))
+        return None if name == "loss" else ChainMetric(name, find_direction(named[name]))
+
     if objective.correct is not None:
         return ACCURACY
     if objective.answers == "numbers":
@@ -395,7 +442,11 @@ def _name_values(name: str, value: Any) -> dict[str, float]:
 
 
 def name_metrics(metrics: Metrics) -> dict[str, Metric]:
-    """Return the metrics by the names under which they are shown. **Raises** UsageError."""
+    """Return the metrics by the names under which they are shown.
+
+    Raises:
+        UsageError: One is not a metric, or its name is taken.
+    """
     named: dict[str, Metric] = {}
     for name, metric in _iterate_named(metrics):
         if isinstance(metric, type) or not (isinstance(metric, str) or callable(metric) or hasattr(metric, "reset")):
@@ -409,7 +460,10 @@ def name_metrics(metrics: Metrics) -> dict[str, Metric]:
 def _iterate_named(metrics: Any) -> Iterator[tuple[str, Any]]:
     if hasattr(metrics, "items"):  # a MetricCollection is not a Mapping
         for name, metric in metrics.items():
-            yield from _iterate_named(metric) if hasattr(metric, "items") else [(name, metric)]
+            if hasattr(metric, "items"):
+                yield from _iterate_named(metric)
+            else:
+                yield name, metric
     elif isinstance(metrics, str):
         yield metrics, metrics
     elif isinstance(metrics, Iterable) and not callable(metrics):
@@ -425,6 +479,8 @@ def _build_accumulator(name: str, metric: Metric) -> _Accumulator:
         return _NAMED[metric]() if metric in _NAMED else _ScikitLearn(find_scorer(metric))
     if hasattr(metric, "reset"):
         return _Stateful(metric)
+
+    # Only the names of its parameters show what the user's own function expects.
     origin = find_origin(metric)
     parameters = [] if origin else list_parameters(metric)
     if origin.startswith("sklearn.") or len(parameters) == 3 or parameters[:1] == ["y_true"]:
@@ -438,7 +494,11 @@ def _build_accumulator(name: str, metric: Metric) -> _Accumulator:
 
 
 def find_scorer(name: str) -> Scorer:
-    """Return the scikit-learn scorer with this name. **Raises** UsageError if there is none."""
+    """Return the scikit-learn scorer with this name.
+
+    Raises:
+        UsageError: There is none.
+    """
     from sklearn.metrics import get_scorer, get_scorer_names  # noqa: PLC0415 - takes seconds
 
     known = get_scorer_names()

@@ -12,16 +12,19 @@ Module = TypeVar("Module", bound=nn.Module)
 
 
 def freeze_statistics(module: Module) -> Module:
-    """Let all BatchNorm layers keep their running statistics, and use them in training too. Return ``module``.
+    """Let all BatchNorm layers keep their running statistics, and use them in training too.
 
     Use this for a pretrained model. Otherwise each trainer normalises by its own batches, and the mean of the trainers'
-    statistics does not fit the mean of their weights (ADR 37). Frozen statistics are not
-    sent, and they allow differential privacy. The layers' weights and biases are still trained.
+    statistics does not fit the mean of their weights (ADR 37). Frozen statistics are not sent, and they allow
+    differential privacy. The layers' weights and biases are still trained.
 
-    **Source**: Zhong et al. 2023, arXiv 2303.06530, freeze them after a first phase; here, that is the pretraining.
+    Zhong et al. 2023 (arXiv 2303.06530) freeze the statistics after a first phase. Here, that is the pretraining.
 
     Args:
         module: Any module. It is changed in place.
+
+    Returns:
+        The same module.
 
     Examples:
         >>> import torch
@@ -45,12 +48,12 @@ def _leave_training(layer: nn.Module, _inputs: Any) -> None:
 
 def list_statistics(module: nn.Module) -> set[str]:
     """Return the names in the state dict of the running statistics that are not frozen."""
-    return {
-        f"{name}.{key}".removeprefix(".")
-        for name, layer in module.named_modules(remove_duplicate=False)
-        for key in _NAMES
-        if getattr(layer, "track_running_stats", True) and getattr(layer, key, None) is not None
-    }
+    names = set()
+    for path, layer in module.named_modules(remove_duplicate=False):
+        for key in _NAMES:
+            if getattr(layer, "track_running_stats", True) and getattr(layer, key, None) is not None:
+                names.add(f"{path}.{key}".removeprefix("."))
+    return names
 
 
 def normalise_by_examples(module: nn.Module) -> bool:

@@ -34,7 +34,11 @@ def join_single_examples(batches: Iterable[Answered], loss: Measure, training_ba
     """
     wanted = training_batch if training_batch > 1 else EVALUATION_BATCH
     for shapes, run in itertools.groupby(batches, lambda batch: list_row_shapes(batch, len(batch[1]))):
-        size = 1 if shapes is None else min(wanted, _JOINED_NUMBERS // max(1, sum(map(math.prod, shapes))))
+        size = 1
+        if shapes is not None:
+            numbers_per_row = sum(map(math.prod, shapes))
+            size = min(wanted, _JOINED_NUMBERS // max(1, numbers_per_row))
+
         if size > 1:
             yield from _join_rest(_join_rows(run, loss, training_batch, size), loss)
         else:
@@ -51,6 +55,7 @@ def _join_rows(batches: Iterable[Answered], loss: Measure, training_batch: int, 
 
 
 def _join_rest(batches: Iterator[Answered], loss: Measure) -> Iterator[Answered]:
+    """Join each shorter batch to the one before it, if the loss says nothing about the shorter one."""
     held = next(batches)
     for batch in batches:
         if len(batch[1]) < len(held[1]) and _ignores_outputs(loss, *batch):
@@ -66,21 +71,32 @@ def list_row_shapes(value: Any, count: int) -> list[torch.Size] | None:
     if isinstance(value, NestedLabels):
         return [] if value.is_listed else list_row_shapes(value.value, count)
     if isinstance(value, Tensor):
-        return [value.shape[1:]] if (value.shape[:1] or (1,)) == (count,) else None
+        rows = len(value) if value.dim() else 1
+        return [value.shape[1:]] if rows == count else None
     if not isinstance(value, dict | tuple | list):
         return None
-    parts = list(value.values() if isinstance(value, dict) else value)
-    if all(isinstance(part, str) for part in value) and not isinstance(value, dict):
+    if not isinstance(value, dict) and all(isinstance(part, str) for part in value):
         return []
-    shapes = [list_row_shapes(part, count) for part in parts]
-    has_penalty = any(isinstance(part, Tensor) and not part.dim() for part in parts[1:])  # of the whole batch
-    return None if None in shapes or has_penalty else [shape for each in shapes for shape in each or ()]
+
+    parts = list(value.values() if isinstance(value, dict) else value)
+    if any(isinstance(part, Tensor) and not part.dim() for part in parts[1:]):  # a penalty of the whole batch
+        return None
+
+    shapes = []
+    for part in parts:
+        part_shapes = list_row_shapes(part, count)
+        if part_shapes is None:
+            return None
+        shapes += part_shapes
+    return shapes
 
 
 def _ignores_outputs(loss: Measure, outputs: Any, labels: Labels) -> bool:
+    """Return whether the loss of a batch is 0 or undefined, whatever the model answers."""
     own = loss(outputs, labels)
     if abs(own) > _ROUNDING:
         return False
+
     # It may also be 0 because the answer is right. Probabilities stay probabilities.
     other = combine_tensors([outputs], lambda each: (each[0] + 0.9) / 2 if each[0].is_floating_point() else each[0])
     return torch.allclose(own, loss(other, labels), rtol=0, atol=_ROUNDING, equal_nan=True)

@@ -35,7 +35,10 @@ BatchCallback = Callable[[Any, Labels], None]
 
 
 class Optimizer(ABC):
-    """Updates flat tensors. Each of its ``_rows`` has one of them, its gradient, and the optimizer's state for it."""
+    """Updates flat tensors in place.
+
+    It keeps a *row* for each of them: the tensor, its gradient, and then the optimizer's state for it.
+    """
 
     def __init__(self, parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> None:
         self._settings = settings
@@ -44,11 +47,14 @@ class Optimizer(ABC):
 
     def step(self, unused: Collection[Tensor] = ()) -> None:
         """Take one step. Like torch, skip weights without a gradient: ``unused`` are their views of the gradients."""
+        rows = self._rows
         skipped = {_locate(each) for each in unused}
         if skipped:
             cuts = sorted({end for place in skipped for end in place})
             self._rows = [part for row in self._rows for part in _split_row(row, cuts)]
-        if rows := [row for row in self._rows if not skipped or _locate(row[1]) not in skipped]:
+            rows = [row for row in self._rows if _locate(row[1]) not in skipped]
+
+        if rows:
             self._update(rows)
 
     @abstractmethod
@@ -59,6 +65,7 @@ class Optimizer(ABC):
 
 
 def _locate(view: Tensor) -> tuple[int, int]:
+    """Return the range ``[start, stop)`` of a view in its flat tensor."""
     start = int(view.storage_offset())
     return start, start + view.numel()
 
@@ -69,8 +76,12 @@ def _split_row(row: Row, cuts: list[int]) -> Iterable[Row]:
     inner = [cut - start for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, stop)]]
     if not inner:
         return [row]
-    places = pairwise([0, *inner, stop - start])
-    return (tuple(each[slice(*place)] if each.dim() else each.clone() for each in row) for place in places)
+
+    parts = []
+    for first, end in pairwise([0, *inner, stop - start]):
+        # Only the counter of steps has no dimension.
+        parts.append(tuple(tensor[first:end] if tensor.dim() else tensor.clone() for tensor in row))
+    return parts
 
 
 class Sgd(Optimizer):
@@ -93,7 +104,7 @@ class Sgd(Optimizer):
 class Adam(Optimizer):
     """Adam with the usual constants. It calls the same functions as ``torch.optim.Adam(fused=True)`` and ``AdamW``.
 
-    **Source**: Kingma and Ba 2015, algorithm 1; Loshchilov and Hutter 2019, algorithm 2.
+    These are algorithm 1 of Kingma and Ba 2015, and algorithm 2 of Loshchilov and Hutter 2019.
     """
 
     def _build_state(self, parameter: Tensor) -> Row:
@@ -121,7 +132,16 @@ class Adam(Optimizer):
 
 
 def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> Optimizer:
-    """Return a new optimizer for tensors and their gradients, which have the same shapes."""
+    """Return a new optimizer.
+
+    Args:
+        parameters: The flat tensors that it changes in place.
+        gradients: Where it finds their gradients, which have the same shapes.
+        settings: The optimizer's name, learning rate, momentum and weight decay.
+
+    Raises:
+        UsageError: The settings name the task's ``own`` optimizer.
+    """
     if settings.optimizer == OWN_OPTIMIZER:
         raise UsageError("The task states its own optimizer, but has no loop of its own; choose sgd, adam or adamw.")
     kind = Sgd if settings.optimizer == "sgd" else Adam
@@ -129,7 +149,14 @@ def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings:
 
 
 class LocalTraining:
-    """Optimizer and loss of one call of ``train``. It changes all weights, or ``only`` those at some coordinates."""
+    """The optimizer and the loss of one call of ``train``.
+
+    Args:
+        replica: The module, loaded with the model to start from. Training changes its vector in place.
+        objective: The loss.
+        settings: The optimizer, and what is added to the gradient or limits it.
+        only: The coordinates that change. The default is all weights.
+    """
 
     def __init__(
         self, replica: FlatModule, objective: Objective, settings: TrainSettings, only: Sequence[slice] | None = None
@@ -137,17 +164,20 @@ class LocalTraining:
         self._replica = replica
         self._objective = objective
         self._settings = settings
+
         mu = settings.proximal_mu
         self._weights = replica.trained if only is None else [replica.flat[place] for place in only]
         self._gradients = replica.gradients if only is None else [replica.gradient[place] for place in only]
         self._anchors = [parameter.clone() for parameter in self._weights] if mu else []
         self._optimizer = build_optimizer(self._weights, self._gradients, settings)
+
         self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
         self._seen = 0
+
         # For plain SGD, no gradient is the same as 0. FedProx's term gives every weight a gradient.
-        skips = not mu and (settings.optimizer != "sgd" or settings.momentum or settings.weight_decay)
-        self._watched = replica.gradient_views if skips else []
-        self._converted = replica.converted if skips else []
+        skips_unused = not mu and (settings.optimizer != "sgd" or settings.momentum or settings.weight_decay)
+        self._watched = replica.gradient_views if skips_unused else []
+        self._converted = replica.converted if skips_unused else []
         self._used: set[Tensor] = set()
 
     def run(self, batches: Iterable[Batch]) -> float:
@@ -157,6 +187,7 @@ class LocalTraining:
             for weight in (each for each, _ in self._watched if each.requires_grad):
                 hook = weight.register_post_accumulate_grad_hook(self._used.add)  # type: ignore[no-untyped-call]
                 hooks.enter_context(hook)
+
             for batch in batches:
                 self._step(batch)
         return self._loss.item() / self._seen
@@ -167,15 +198,19 @@ class LocalTraining:
         settings = self._settings
         is_split = 0 < settings.micro_batch_size < len(batch)
         loss = self._accumulate(batch) if is_split else self._differentiate(batch)[0]
+
         with torch.no_grad():
             if settings.clip_norm:
                 self._clip()
             if settings.proximal_mu:
                 self._add_proximal_gradient()
-            weights = (*self._watched, *self._converted)
-            self._optimizer.step([gradient for weight, *_, gradient in weights if weight not in self._used])
+
+            unused = [gradient for weight, gradient in self._watched if weight not in self._used]
+            unused += [item.gradient for item in self._converted if item.tensor not in self._used]
+            self._optimizer.step(unused)
             self._used.clear()
             self._loss += loss.double() * len(batch)
+
         replica.round_weights()
         self._seen += len(batch)
 
@@ -186,14 +221,17 @@ class LocalTraining:
             with self._autocast():
                 outputs = batch.feed(replica.module, self._objective.feeds_labels)
                 loss = self._objective.loss(outputs, batch.labels)
-            if replica.recomputes:
+            if replica.recomputes:  # the backward pass then uses the default generators too
                 replica.differentiate(loss)
         if not replica.recomputes:
             replica.differentiate(loss)
+
         with torch.no_grad():
             replica.collect()
         self._used.update(item.tensor for item in self._converted if item.tensor.grad is not None)
-        return loss.detach(), weigh_batch(self._objective, outputs, batch.labels)[0] if is_part else 1
+
+        weight = weigh_batch(self._objective, outputs, batch.labels)[0] if is_part else 1
+        return loss.detach(), weight
 
     def _accumulate(self, batch: Batch) -> Tensor:
         """Compute a batch's gradient and loss in parts. Each counts by its labels, so a long answer counts more."""
@@ -206,8 +244,10 @@ class LocalTraining:
                 gradient.add_(self._replica.gradient, alpha=weight)
                 total += loss.double() * weight
                 weights += weight
+
         given = get_given(self._objective)
-        divisor = 1 if given.is_sum or given.options.get("reduction") == "sum" else weights or 1
+        is_sum = given.is_sum or given.options.get("reduction") == "sum"
+        divisor = 1 if is_sum or not weights else weights
         torch.div(gradient, divisor, out=self._replica.gradient)
         return total / divisor
 
@@ -244,18 +284,27 @@ def compute_means(
     training_batch: int,
     on_batch: BatchCallback | None = None,
 ) -> tuple[float, float] | None:
-    """Return the mean loss and the accuracy, which is NaN if the task has none. Return None if no label is known.
+    """Score a module on all batches.
 
-    ``on_batch`` also gets the outputs and labels of each batch.
+    Args:
+        replica: The module, in the mode in which it is scored.
+        objective: The loss, and the meaning of the outputs.
+        batches: The examples.
+        training_batch: The batch size in training. A loss that may compare examples gets this many at once.
+        on_batch: Also gets the outputs and labels of each batch.
+
+    Returns:
+        The mean loss and the accuracy, which is NaN if the task has none. None if no label is known.
     """
-    loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
-    answers = loss.new_zeros(2)
-    divisor = 0.0
     answered: Iterable[Answered] = (
-        (part.feed(replica.module, objective.feeds_labels), part.labels) for part in batches
+        (batch.feed(replica.module, objective.feeds_labels), batch.labels) for batch in batches
     )
     if isinstance(objective.loss, GivenLoss) and objective.loss.answers is None:
         answered = join_single_examples(answered, objective.loss, training_batch)
+
+    loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+    answers = loss.new_zeros(2)  # correct ones, and all
+    divisor = 0.0
     for outputs, labels in answered:
         factor, weight = weigh_batch(objective, outputs, labels)
         if weight:
@@ -264,4 +313,7 @@ def compute_means(
         answers += count_correct(objective, outputs, labels).to(answers.device)
         if on_batch is not None:
             on_batch(outputs, labels)
-    return (loss.item() / divisor, (answers[0] / answers[1]).item()) if divisor else None
+
+    if not divisor:
+        return None
+    return loss.item() / divisor, (answers[0] / answers[1]).item()

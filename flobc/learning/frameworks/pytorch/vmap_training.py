@@ -53,9 +53,9 @@ class Shard:
 
 
 class BatchedModel:
-    """Computes several models at once with one module. Each thread has its own ensemble.
+    """Computes several models at once with one module. Each thread has its own.
 
-    **Shapes**: a stack is (M, D), with one vector per row.
+    A *stack* of M models has the shape (M, D), with one vector per row.
     """
 
     def __init__(
@@ -77,14 +77,24 @@ class BatchedModel:
         *,
         is_linear_sgd: bool = False,
     ) -> list[TrainResult] | None:
-        """Train each vector on its own examples. Return None if torch cannot compute this model in one pass.
+        """Train each vector on its own examples.
 
-        ``is_linear_sgd``: whether the model ``is_perceptron``, and the settings ask for plain SGD.
+        Args:
+            vectors: The M models to start from, float32 of shape (D,) each.
+            examples: The shard of each model.
+            settings: How long to train, and with which optimizer.
+            seeds: The seed of each model's order of batches.
+            loss: Returns the mean loss of one model's batch.
+            is_linear_sgd: Whether the model ``is_perceptron``, and the settings ask for plain SGD.
+
+        Returns:
+            The M results in the order of ``vectors``, or None if torch cannot compute this model in one pass.
         """
         shards = [self._plan(own, settings, seed) for own, seed in zip(examples, seeds, strict=True)]
         order = sorted(range(len(shards)), key=lambda index: _rank(shards[index], settings), reverse=True)
         stack = self.stack([vectors[index] for index in order])
         ordered = [shards[index] for index in order]
+
         try:
             if is_linear_sgd:
                 losses = self._run_linear_sgd(stack, ordered, loss, settings.learning_rate).tolist()
@@ -92,8 +102,11 @@ class BatchedModel:
                 losses = BatchedRun(self, loss, stack, settings).run(ordered).tolist()
         except UNFIT:
             return None
+
         rows = stack.cpu().numpy()
-        results = {at: TrainResult(rows[row].copy(), len(examples[at]), losses[row]) for row, at in enumerate(order)}
+        results = {}
+        for row, index in enumerate(order):
+            results[index] = TrainResult(rows[row].copy(), len(examples[index]), losses[row])
         return [results[index] for index in range(len(order))]
 
     def _run_linear_sgd(self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float) -> Tensor:
@@ -101,13 +114,16 @@ class BatchedModel:
         pool = _Pool(shards)
         weights = self.split(stack)
         totals = torch.zeros(len(stack), dtype=torch.float64, device=self._device)
+
         for step in range(len(shards[0].lengths)):
-            for rows in pool.group(step)[1]:
+            _, groups = pool.group(step)
+            for rows in groups:
                 where = _select(rows, self._device)
                 selected = weights if len(rows) == len(stack) else {name: each[where] for name, each in weights.items()}
                 features, labels = pool.gather(rows, step)
                 losses = self._linear_sgd.step(selected, features, labels, loss, rate)
-                if not isinstance(where, slice):
+
+                if not isinstance(where, slice):  # then indexing has copied the weights
                     for name, copy in selected.items():
                         weights[name][where] = copy
                 totals[where] += losses.double() * labels.shape[1]
@@ -131,6 +147,7 @@ class BatchedModel:
                     sums += self.evaluate(stack, *_unpack(batch), objective)
             except UNFIT:
                 return None
+
         means = sums[:, ::2] / sums[:, 1::2]
         return [Evaluation(loss, accuracy, len(examples)) for loss, accuracy in means.tolist()]
 
@@ -143,7 +160,11 @@ class BatchedModel:
         return Shard(*_unpack(self._load(examples)), [order for order, _ in passes], lengths)
 
     def stack(self, vectors: Sequence[Vector]) -> Tensor:
-        """Return the vectors as rows of one tensor. **Raises** like ``ModelInfo.require_vector``."""
+        """Return the vectors as rows of one tensor.
+
+        Raises:
+            UsageError: One is not a vector of this model.
+        """
         for vector in vectors:
             self._info.require_vector(vector)
         return torch.from_numpy(np.stack(vectors)).to(self._device)
@@ -157,13 +178,14 @@ class BatchedModel:
         """Return each model's summed loss, its divisor, correct answers and all answers on a shared batch: (M, 4)."""
         self._module.eval()
         outputs = vmap(lambda weights: functional_call(self._module, weights, (features,)))(self.split(stack))
+
         if objective.evaluate_stack is not None and fits_stack(outputs, labels):
             losses, right = objective.evaluate_stack(outputs.transpose(1, 2).contiguous(), labels)
             answers = torch.stack([right, torch.ones_like(right)], dim=1) * len(labels)
         else:
-            losses, answers = vmap(lambda each: (objective.loss(each, labels), count_correct(objective, each, labels)))(
-                outputs
-            )
+            score = vmap(lambda each: (objective.loss(each, labels), count_correct(objective, each, labels)))
+            losses, answers = score(outputs)
+
         factor, weight = weigh_batch(objective, outputs, labels)
         total = losses.double() * factor if weight else answers.new_zeros(len(stack))
         return torch.column_stack([total, torch.full_like(total, weight), answers])
@@ -171,9 +193,17 @@ class BatchedModel:
     def compute_gradients(
         self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, loss: Loss, tensors: Mapping[str, Tensor]
     ) -> Tensor:
-        """Return the loss of each model on its own batch, (M,). Write the gradients to ``tensors``.
+        """Compute the loss and the gradient of each of M models on its own batch.
 
-        **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` and ``tensors`` (M, ...).
+        Args:
+            weights: The models' tensors by name, of shape (M, ...) each.
+            features: Each model's batch, of shape (M, B, ...).
+            labels: Its labels, of shape (M, B, ...).
+            loss: Returns the mean loss of one model's batch.
+            tensors: Tensors like ``weights``, to which the gradients are written.
+
+        Returns:
+            The losses, of shape (M,).
         """
         self._module.train()
         weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
@@ -192,6 +222,7 @@ class BatchedModel:
         """
         if any(tensor.kind != "train" for tensor, _, _ in self._info.layout):
             return False
+
         features, labels = _unpack(self._load(examples))
         stack = self.stack([vector, vector])
         gradients = torch.zeros_like(stack)
@@ -201,6 +232,7 @@ class BatchedModel:
             )
         except UNFIT:
             return False
+
         # With the module's own parameters, because a stack knows nothing of hooks on them or of other references.
         state = self._module.state_dict(keep_vars=True)
         weights = {name: state[name] for name in self.split(stack)}
@@ -210,14 +242,16 @@ class BatchedModel:
         self._module.zero_grad()
         alone = loss(self._module(features), labels)
         alone.backward()  # type: ignore[no-untyped-call]
+
         wanted = [each.grad.to_dense() for each in weights.values() if each.grad is not None]
         if len(wanted) < len(weights):  # a stack would apply weight decay to the unused ones
             return False
-        pairs = [
-            (losses, alone.detach().expand(2)),
-            (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),
-        ]
-        return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
+        gradient = torch.cat([each.reshape(-1) for each in wanted])
+        return _is_close(losses, alone.detach().expand(2)) and _is_close(gradients, gradient.expand(2, -1))
+
+
+def _is_close(stacked: Tensor, alone: Tensor) -> bool:
+    return torch.allclose(stacked, alone, rtol=_TRIAL_TOLERANCE, atol=_TRIAL_TOLERANCE, equal_nan=True)
 
 
 def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
@@ -244,13 +278,14 @@ class BatchedRun:
     first rows. Models with the same number of steps share an optimizer.
     """
 
-    def __init__(self, ensemble: BatchedModel, loss: Loss, stack: Tensor, settings: TrainSettings) -> None:
-        self._ensemble = ensemble
+    def __init__(self, model: BatchedModel, loss: Loss, stack: Tensor, settings: TrainSettings) -> None:
+        self._model = model
         self._loss_function = loss
         self._settings = settings
         self._stack = stack
         self._gradient = torch.zeros_like(stack)
-        self._weights, self._gradients = (ensemble.split(whole) for whole in (self._stack, self._gradient))
+        self._weights = model.split(self._stack)
+        self._gradients = model.split(self._gradient)
         self._anchors = stack.clone() if settings.proximal_mu else None
         self._losses = torch.zeros(len(stack), dtype=torch.float64, device=stack.device)
 
@@ -262,6 +297,7 @@ class BatchedRun:
             left, groups = pool.group(step)
             for rows in groups:
                 self._add_gradients(rows, *pool.gather(rows, step))
+
             with torch.no_grad():
                 if self._anchors is not None:
                     difference = self._stack[:left] - self._anchors[:left]
@@ -275,20 +311,22 @@ class BatchedRun:
         row = 0
         for steps, group in groupby(len(shard.lengths) for shard in shards):
             stop = row + len(list(group))
-            values, gradients = (whole[row:stop].view(-1) for whole in (self._stack, self._gradient))
+            values = self._stack[row:stop].view(-1)
+            gradients = self._gradient[row:stop].view(-1)
             yield steps, build_optimizer([values], [gradients], self._settings)
             row = stop
 
     def _add_gradients(self, rows: Rows, features: Tensor, labels: Tensor) -> None:
         where = _select(rows, self._stack.device)
-        together = isinstance(where, slice)
+        is_view = isinstance(where, slice)
         weights = {name: tensor[where] for name, tensor in self._weights.items()}
-        if together:
+        if is_view:
             gradients = {name: tensor[where] for name, tensor in self._gradients.items()}
         else:
             gradients = {name: torch.empty_like(tensor) for name, tensor in weights.items()}
-        losses = self._ensemble.compute_gradients(weights, features, labels, self._loss_function, gradients)
-        if not together:
+
+        losses = self._model.compute_gradients(weights, features, labels, self._loss_function, gradients)
+        if not is_view:
             for name, tensor in gradients.items():
                 self._gradients[name][where] = tensor
         self._losses[where] += losses.double() * labels.shape[1]
@@ -299,12 +337,15 @@ class _Pool:
 
     def __init__(self, shards: Sequence[Shard]) -> None:
         steps = np.array([len(shard.lengths) for shard in shards])
-        self._lengths = np.zeros((len(shards), steps.max()), dtype=np.int64)
+        self._lengths = np.zeros((len(shards), steps.max()), dtype=np.int64)  # of each model's batch in each step
         self._lengths[np.arange(steps.max()) < steps[:, None]] = [n for shard in shards for n in shard.lengths]
-        self._left: list[int] = (np.arange(steps.max())[:, None] < steps).sum(1).tolist()
+        self._left: list[int] = (np.arange(steps.max())[:, None] < steps).sum(1).tolist()  # models in each step
+
         self.seen = self._lengths.sum(1)
         """Number of examples that each model is trained on, repetitions included."""
+        # Where each batch begins in ``_order``: after those of earlier models, and the earlier ones of its own.
         self._starts = (self.seen.cumsum() - self.seen)[:, None] + self._lengths.cumsum(1) - self._lengths
+
         # If a shard is not used completely, copy only the examples that are.
         parts = [
             _take_used(shard) if seen < len(shard.labels) else shard
@@ -312,6 +353,7 @@ class _Pool:
         ]
         self._features = torch.cat([part.features for part in parts])
         self._labels = torch.cat([part.labels for part in parts])
+
         counts = np.array([len(part.labels) for part in parts])
         order = torch.cat([order for part in parts for order in part.orders]).numpy()
         self._order = order + (counts.cumsum() - counts).repeat(self.seen)
@@ -327,14 +369,17 @@ class _Pool:
         shape = len(rows), int(self._lengths[rows[0], step])
         places = self._starts[rows, step][:, None] + np.arange(shape[1])
         index = torch.from_numpy(self._order[places.reshape(-1)]).to(self._features.device)
-        features, labels = (whole.index_select(0, index) for whole in (self._features, self._labels))
+
+        features = self._features.index_select(0, index)
+        labels = self._labels.index_select(0, index)
         return features.view(*shape, *features.shape[1:]), labels.view(*shape, *labels.shape[1:])
 
 
 def _take_used(shard: Shard) -> Shard:
     order = torch.cat(shard.orders)
     index = order.to(shard.features.device)
-    features, labels = (whole.index_select(0, index) for whole in (shard.features, shard.labels))
+    features = shard.features.index_select(0, index)
+    labels = shard.labels.index_select(0, index)
     return Shard(features, labels, [torch.arange(len(order))], shard.lengths)
 
 
