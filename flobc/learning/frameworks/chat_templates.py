@@ -25,7 +25,14 @@ from flobc.learning.task_api.task import Examples
 
 @dataclass(frozen=True, eq=False)
 class EncodedChats:
-    """The ``examples`` of the chats at the indices ``kept``, and ``warnings`` about chats that were too long."""
+    """Chats as tokens.
+
+    Attributes:
+        examples: The N chats that have an answer within the length. ``input_ids``, ``attention_mask`` and the labels
+            have the shape (N, most tokens), and are padded at the end.
+        kept: The indices of these chats among all.
+        warnings: A sentence about chats that were too long, if there are any.
+    """
 
     examples: Examples
     kept: list[int]
@@ -33,16 +40,25 @@ class EncodedChats:
 
 
 def encode_chats(tokenizer: Any, chats: Sequence[Chat], max_length: int) -> EncodedChats:
-    """Return chats as tokens, cut after ``max_length``. All labels outside the answers are -100.
+    """Return chats as tokens. All labels outside the answers are -100.
 
-    **Shapes**: ``input_ids``, ``attention_mask`` and labels (N, most tokens), padded at the end.
-    **Raises** UsageError if the tokenizer has no template, and DataError if the template refuses a chat.
+    Args:
+        tokenizer: A fast transformers tokenizer, with the model's chat template.
+        chats: Lists of messages, or prompts with their completions.
+        max_length: Each chat is cut after this many tokens. One without a remaining answer is left out.
+
+    Raises:
+        UsageError: The tokenizer has no template, or is not a fast one.
+        DataError: The template refuses a chat, or no chat has an answer within the length.
     """
     encoded = [_encode_chat(tokenizer, chat) for chat in chats]
+    # No model predicts the first token.
     kept = [index for index, (_, is_answer) in enumerate(encoded) if is_answer[1:max_length].any()]
     if not kept:
         raise DataError(f"No chat has an answer within its first {max_length} tokens; raise max_length.")
-    shape = (len(kept), min(max_length, max(len(encoded[index][0]) for index in kept)))
+
+    longest = max(len(encoded[index][0]) for index in kept)
+    shape = (len(kept), min(max_length, longest))
     inputs = np.full(shape, tokenizer.pad_token_id or 0, np.int32)
     mask = np.zeros(shape, np.int8)
     labels = np.full(shape, IGNORED, np.int64)
@@ -51,18 +67,25 @@ def encode_chats(tokenizer: Any, chats: Sequence[Chat], max_length: int) -> Enco
         inputs[row, : len(tokens)] = tokens
         mask[row, : len(tokens)] = 1
         labels[row, : len(tokens)] = np.where(is_answer, tokens, IGNORED)
+
+    warnings = []
     cut = sum(len(tokens) > max_length for tokens, _ in encoded)
     lost = len(chats) - len(kept)
-    warning = (
-        f"{cut} of {len(chats)} chats are cut after {max_length} tokens, and {lost} are left out because no answer "
-        "remains; raise max_length (`flobc docs chats`)."
-    )
-    examples = Examples({"input_ids": inputs, "attention_mask": mask}, labels)
-    return EncodedChats(examples, kept, [warning] if cut or lost else [])
+    if cut or lost:
+        warnings.append(
+            f"{cut} of {len(chats)} chats are cut after {max_length} tokens, and {lost} are left out because no answer "
+            "remains; raise max_length (`flobc docs chats`)."
+        )
+    return EncodedChats(Examples({"input_ids": inputs, "attention_mask": mask}, labels), kept, warnings)
 
 
 def encode_question(tokenizer: Any, chat: Chat) -> list[int]:
-    """Return the tokens after which a model writes a chat's last answer. **Raises** like :func:`encode_chats`."""
+    """Return the tokens after which a model writes a chat's last answer.
+
+    Raises:
+        UsageError: The tokenizer has no template.
+        DataError: The template refuses the chat.
+    """
     text = _render(tokenizer, chat, chat.question, is_prompt=True)
     return list(tokenizer(text, add_special_tokens=chat.is_plain, verbose=False)["input_ids"])
 
@@ -74,6 +97,7 @@ def _encode_chat(tokenizer: Any, chat: Chat) -> tuple[npt.NDArray[Any], npt.NDAr
     encoded = tokenizer(text, add_special_tokens=chat.is_plain, return_offsets_mapping=True, verbose=False)
     if "offset_mapping" not in encoded:
         raise UsageError(f"{tokenizer.name_or_path} has no fast tokenizer, which chats need; choose another model.")
+
     starts, stops = np.array(encoded["offset_mapping"]).reshape(-1, 2).T
     is_answer = np.zeros(len(starts), bool)
     stop = 0
@@ -90,12 +114,19 @@ def _find_answer(tokenizer: Any, chat: Chat, index: int, text: str, after: int) 
     start = max(after, len(os.path.commonprefix([prompt, text])))  # noqa: RUF071 - texts, not paths
     if text.startswith(answered) and text.startswith(prompt):
         return start, len(answered)
+
+    # The template has written this answer differently in the whole chat, so search for its text.
     question, answer = ((each.get("content") or "").strip() for each in chat.messages[index - 1 : index + 1])
-    if (asked := text.find(question, after)) >= 0:  # the question may quote the answer
-        start = max(start, asked + len(question))
+    question_start = text.find(question, after)
+    if question_start >= 0:  # the question may quote the answer
+        start = max(start, question_start + len(question))
     start = text.find(answer.rpartition("</think>")[2].strip(), start)  # such templates drop earlier reasoning
-    special = [token.content for token in tokenizer.added_tokens_decoder.values() if token.special]
-    ends = [place + len(token) for token in special if (place := text.find(token, start)) >= 0]
+
+    ends = []
+    for token in tokenizer.added_tokens_decoder.values():
+        place = text.find(token.content, start) if token.special else -1
+        if place >= 0:
+            ends.append(place + len(token.content))
     if start < 0 or not ends:
         raise DataError(
             f"The chat template of {tokenizer.name_or_path} rewrites answers, so they cannot be found; give each line "
@@ -105,21 +136,26 @@ def _find_answer(tokenizer: Any, chat: Chat, index: int, text: str, after: int) 
 
 
 def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *, is_prompt: bool = False) -> str:
+    """Return these messages of a chat as the model reads them. A prompt ends where the model's answer begins."""
     if chat.is_plain:
         text = "".join(message["content"] for message in messages)
         end: str = tokenizer.eos_token or ""
         return text if is_prompt else text.removesuffix(end) + end
+
     if not tokenizer.chat_template:
         raise UsageError(
             f"{tokenizer.name_or_path} has no chat template; choose a model for chats, whose name often ends in "
             "Instruct, or give each line a prompt and a completion as plain texts."
         )
+
     # These are not variables of the template: they would replace it, or change how it is applied.
     reserved = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
-    if refused := (chat.options.keys() & reserved) - {"tools", "documents"}:
+    refused = (chat.options.keys() & reserved) - {"tools", "documents"}
+    if refused:
         raise DataError(
             f"A chat's chat_template_kwargs set {min(refused)}, which would override the model's template; remove it."
         )
+
     try:
         options = {**chat.options, "tokenize": False, "add_generation_prompt": is_prompt}
         return str(tokenizer.apply_chat_template(list(messages), **options))

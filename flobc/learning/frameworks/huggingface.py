@@ -60,8 +60,8 @@ def build_hugging_face_task(
 ) -> TorchTask:
     """Return a task that trains a transformers model with the loss that the model computes itself.
 
-    The model is loaded when the task is first used. That needs the extra ``huggingface``, and **raises** UsageError if
-    the model cannot be loaded.
+    The model is loaded when the task is first used. That needs the extra ``huggingface``, and raises UsageError if the
+    model cannot be loaded.
 
     Args:
         name: The task's name.
@@ -74,7 +74,8 @@ def build_hugging_face_task(
         settings: The default is AdamW with batches of 16, weight decay 0.01 and gradients clipped to the norm 1. Its
             learning rate is 0.001 with an adapter, and otherwise 0.00005 after two rounds of warm-up.
         metrics: Shown for the test set, for instance ``["perplexity"]`` for a language model.
-        tokenizer: As for ``TorchTask``.
+        tokenizer: The tokenizer or processor that is certified and exported with the model. The default is the one
+            that ``load`` refers to, or else that of the pretrained model.
         **options: Passed to ``from_pretrained``, for instance ``num_labels=5`` or ``id2label``.
 
     Examples:
@@ -88,11 +89,13 @@ def build_hugging_face_task(
 
     def build() -> nn.Module:
         built, drawn = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
+
         config = getattr(built, "config", None)
         classifies = not hasattr(built, "generate")  # only a classifier needs to find the padding in a batch
         if classifies and config is not None and getattr(config, "pad_token_id", 0) is None:
             end = config.eos_token_id
             config.pad_token_id = end[0] if isinstance(end, list) else end
+
         return built if adapter is None else add_adapter(built, adapter, drawn)
 
     chosen = settings or (FINE_TUNING if adapter is None else ADAPTER_TUNING)
@@ -100,7 +103,13 @@ def build_hugging_face_task(
 
 
 class Checkpoint:
-    """A pretrained transformers model. ``options`` are those of ``from_pretrained``."""
+    """A pretrained transformers model, which stays the same however often it is loaded.
+
+    Args:
+        name: Its name on the hub, or its folder.
+        kind: The end of its class's name after ``AutoModelFor``, such as ``CausalLM``.
+        options: Further arguments of ``from_pretrained``.
+    """
 
     def __init__(self, name: str, kind: str, options: Mapping[str, Any]) -> None:
         self._name = name
@@ -112,12 +121,17 @@ class Checkpoint:
     def load_model(self) -> tuple[nn.Module, list[str]]:
         """Return the model, and the names of the tensors that the checkpoint lacks.
 
-        These tensors have the same random values each time. **Raises** UsageError if the model cannot be loaded.
+        These tensors have the same random values each time.
+
+        Raises:
+            UsageError: The model cannot be loaded, or its folder holds an adapter.
         """
         if Path(self._name, ADAPTER_CONFIG).exists():
             raise UsageError(f"The folder {self._name} holds an adapter, so it cannot be a base model; name its base.")
+
         with own_randomness(0):
             model, drawn = load_checkpoint(find_model_class(self._kind), self._name, **self._options)
+
         if self._is_first:
             self._is_first = False
             self._warn(model, drawn)
@@ -130,7 +144,10 @@ class Checkpoint:
         if 2 * len(drawn) > len(model.state_dict()):
             logger.warning(
                 "%s has no weights for %d of the %d tensors of this model, such as %s, so they start at random.",
-                *(self._name, len(drawn), len(model.state_dict()), drawn[0]),
+                self._name,
+                len(drawn),
+                len(model.state_dict()),
+                drawn[0],
             )
         if model.dtype.itemsize == 2 and "dtype" not in self._options and not torch.cuda.is_available():
             logger.warning(
@@ -150,7 +167,11 @@ def _find_revision(name: str, options: Mapping[str, Any]) -> str | None:
 
 
 def find_model_class(kind: str) -> Any:
-    """Return a class such as ``AutoModelForCausalLM``. **Raises** UsageError for an unknown ``kind``."""
+    """Return a class such as ``AutoModelForCausalLM``.
+
+    Raises:
+        UsageError: transformers has no class of this ``kind``.
+    """
     transformers = import_library("transformers")
     name = _MODEL_CLASS + kind
     if not hasattr(transformers, name):
@@ -160,18 +181,25 @@ def find_model_class(kind: str) -> Any:
 
 
 def add_adapter(base: nn.Module, adapter: Any, drawn: Sequence[str]) -> nn.Module:
-    """Return ``base`` with a peft adapter, which holds everything that the base's checkpoint cannot give.
+    """Return a model with a peft adapter, which holds everything that the base's checkpoint cannot give.
 
     These are the layers with ``drawn`` tensors, and those with running statistics. They are trained in full.
+
+    Args:
+        base: The pretrained model. peft changes it in place.
+        adapter: A peft configuration, such as ``LoraConfig``. It is not changed.
+        drawn: The names of the tensors that the checkpoint lacks, from ``Checkpoint.load_model``.
     """
     adapter = copy.deepcopy(adapter)
     own = list_own_layers(base, drawn) if hasattr(adapter, "modules_to_save") else []
     if own:
         adapter.modules_to_save = list(dict.fromkeys([*(adapter.modules_to_save or ()), *own]))
+
     originals = [parameter for name, parameter in base.named_parameters() if name in drawn]
     revision = getattr(getattr(base, "config", None), REVISION, None)
     with quietly():
         adapted: nn.Module = import_library("peft").get_peft_model(base, adapter, revision=revision)
+
     # peft trains a copy of these layers, and keeps the unused original as a frozen tensor. Random values would make its
     # digest depend on the machine.
     replaced = {id(each) for name, each in adapted.named_parameters() if ".original_module." in name}
@@ -188,6 +216,7 @@ def list_own_layers(base: nn.Module, drawn: Sequence[str]) -> list[str]:
     for name, layer in base.named_modules():
         if not name or any(name.startswith(f"{outer}.") for outer in layers):
             continue
+
         is_drawn = {key: f"{name}.{key}" in drawn for key, _ in layer.named_parameters()}
         has_drawn = any(value for key, value in is_drawn.items() if "." not in key)
         is_new = bool(is_drawn) and all(is_drawn.values()) and not isinstance(layer, nn.ModuleList | nn.ModuleDict)
@@ -209,9 +238,13 @@ def tokenize(
             then gets the end token if there is room, so that the model learns to stop.
         max_length: The length of each example, in tokens.
 
-    **Shapes**: the features ``input_ids`` and ``attention_mask`` are (N, ``max_length``), and so are default labels.
+    Returns:
+        Examples whose features ``input_ids`` and ``attention_mask`` have the shape (N, ``max_length``), as default
+        labels do.
 
-    **Raises** UsageError if the tokenizer cannot be loaded; DataError if a chat is malformed.
+    Raises:
+        UsageError: The tokenizer cannot be loaded.
+        DataError: A chat is malformed.
 
     Examples:
         >>> from flobc import tokenize
@@ -222,21 +255,36 @@ def tokenize(
     if isinstance(tokenizer, str | Path):
         tokenizer = load_tokenizer(str(tokenizer))
     note_tokenizer(tokenizer)
+
     if labels is None and len(texts) and not isinstance(texts[0], str):
-        chats = [parse_chat(each if isinstance(each, Mapping) else {"messages": each}, "A chat") for each in texts]
-        encoded_chats = encode_chats(tokenizer, chats, max_length)
-        for warning in encoded_chats.warnings:
-            logger.warning("%s", warning)
-        return encoded_chats.examples
+        return _tokenize_chats(tokenizer, texts, max_length)
+    return _tokenize_texts(tokenizer, texts, labels, max_length)
+
+
+def _tokenize_chats(tokenizer: Any, given: Sequence[Any], max_length: int) -> Examples:
+    chats = [parse_chat(each if isinstance(each, Mapping) else {"messages": each}, "A chat") for each in given]
+    encoded = encode_chats(tokenizer, chats, max_length)
+    for warning in encoded.warnings:
+        logger.warning("%s", warning)
+    return encoded.examples
+
+
+def _tokenize_texts(tokenizer: Any, texts: Sequence[str], labels: Sequence[Any] | None, max_length: int) -> Examples:
     if tokenizer.pad_token is None:
         tokenizer.pad_token = tokenizer.eos_token
     rows = tokenizer(list(texts), truncation=True, max_length=max_length)["input_ids"]
+
+    # A text that fills its row was cut if it also fills a longer one.
     full = [text for text, row in zip(texts, rows, strict=True) if len(row) == max_length]
     longer = tokenizer(full, truncation=True, max_length=max_length + 1)["input_ids"] if full else []
-    if cut := sum(len(each) > max_length for each in longer):
+    cut = sum(len(each) > max_length for each in longer)
+    if cut:
         logger.warning("%d of %d texts are cut after %d tokens; raise max_length.", cut, len(rows), max_length)
-    if labels is None and (end := tokenizer.eos_token_id) is not None:  # a text that is cut has not ended
+
+    end = tokenizer.eos_token_id if labels is None else None
+    if end is not None:  # a text that is cut has not ended
         rows = [row if row[-1:] == [end] else [*row, end][:max_length] for row in rows]
+
     with quietly():
         encoded = tokenizer.pad(
             {"input_ids": rows}, padding="max_length", max_length=max_length, return_attention_mask=True

@@ -52,7 +52,13 @@ _DTYPES = {
 
 @dataclass(frozen=True)
 class TensorReport:
-    """How many tensors were ``checked``, those that match only ``by_value``, and the ``absent`` frozen ones."""
+    """What :func:`compare_tensors` has found in a folder that passes.
+
+    Attributes:
+        checked: How many tensors the files have.
+        by_value: The names in the files that the chain does not know, but whose values equal a certified tensor.
+        absent: The chain's frozen tensors that no file has.
+    """
 
     checked: int
     by_value: tuple[str, ...]
@@ -60,15 +66,22 @@ class TensorReport:
 
 
 def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorReport:
-    """Check that the folder has all of ``vector``, and no tensor that the chain does not certify.
+    """Check that a folder has all of a model's vector, and no tensor that the chain does not certify.
 
-    **Shapes**: (D,). **Raises** DataError that names the first wrong or missing tensor, or a file
-    that libraries could load in place of a certified one.
+    Args:
+        folder: An exported model.
+        spec: The model's tensors, as the genesis lists them.
+        vector: The certified model, float32 of shape (D,).
+
+    Raises:
+        DataError: A tensor is wrong or missing, or libraries could load another file in place of a certified one. The
+            text names the first such tensor or file, as part of a sentence.
     """
     _require_no_other_files(folder, spec)
+
     index = _TensorIndex(spec, vector)
-    found: dict[str, set[str]] = defaultdict(set)
     may_rename = any(folder.glob("*config.json"))  # only libraries do
+    found: dict[str, set[str]] = defaultdict(set)  # the chain's tensors in each file
     by_value = []
     checked = 0
     for file, name, digest in _read_digests(folder):
@@ -77,19 +90,23 @@ def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorRepo
         matches = named & equal if named else equal
         if not matches:
             raise DataError(f"the tensor {name!r} in {file} is not that of the chain's model")
+
         if not named:
             by_value.append(name)
         if named or may_rename:
             found[file] |= matches
         checked += 1
-    anywhere = set().union(*found.values())
+
+    anywhere: set[str] = set().union(*found.values())
     for tensor, _, _ in place_tensors(spec.tensors):
         is_of_adapter = "default" in tensor.name.split(".") and (folder / ADAPTER_CONFIG).exists()
         if tensor.name not in (found[_ADAPTER] if is_of_adapter else anywhere):
             raise DataError(f"the trained tensor {tensor.name!r} is missing in the files")
+
     has_base = any(names for file, names in found.items() if file.startswith("model"))
     if (folder / "config.json").exists() and not has_base:  # transformers would take the folder for the base
         raise DataError("the file 'config.json' has no certified weights of a base model beside it")
+
     used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
     absent = tuple(name for name in used if name not in anywhere and not name.startswith(DIGEST_PREFIXES))
     return TensorReport(checked, tuple(sorted(by_value)), absent)
@@ -99,6 +116,7 @@ def has_plain_header(path: Path) -> bool:
     """Return whether a valid safetensors file has no text but the names, types and places of its tensors."""
     with path.open("rb") as stream:
         text = stream.read(int.from_bytes(stream.read(8), "little"))
+
     plain = {
         name: {"format": "pt"} if name == "__metadata__" else {key: item[key] for key in _TENSOR_FIELDS}
         for name, item in json.loads(text).items()
@@ -113,9 +131,11 @@ def _require_no_other_files(folder: Path, spec: ModelSpec) -> None:
         is_compared = WEIGHTS.fullmatch(name) and (has_adapter or name.startswith("model"))
         if _LOADABLE.fullmatch(name) and not (is_compared or name in certified or name.startswith((".", "study/"))):
             raise DataError(f"the chain's model has no file {name!r}")
+
     for place in (folder, folder / "base"):
         if _read_field(place / "config.json", "transformers_weights"):
             raise DataError("the file 'config.json' names weights of its own")
+
         shards = {path.name for path in place.glob("model-*") if WEIGHTS.fullmatch(path.name)}
         named = _read_field(place / "model.safetensors.index.json", "weight_map") or {}
         if not isinstance(named, dict) or set(map(str, named.values())) != shards:
@@ -141,6 +161,7 @@ class _TensorIndex:
             self._by_name[_strip_wrappers(tensor.name)].add(tensor.name)
             if tensor.kind == "frozen":
                 self.by_digest[tensor.digest].add(tensor.name)
+
         for tensor, start, stop in place_tensors(spec.tensors):
             for dtype in {tensor.dtype, "float32"}:  # an export without the task does not round
                 digest = compute_tensor_digest(dtype, tensor.shape, _round(vector[start:stop], dtype))
@@ -177,6 +198,7 @@ def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
                 names = sorted(opened.keys())
         except SafetensorError as error:
             raise DataError(f"{file} is damaged ({error})") from error
+
         with (folder / file).open("rb") as stream:
             header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
             begin = stream.tell()
@@ -184,6 +206,7 @@ def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
                 tensor = header[name]
                 dtype = _DTYPES.get(tensor["dtype"], tensor["dtype"])
                 shape = (*tensor["shape"], 2) if dtype == "complex64" else tuple(tensor["shape"])
+
                 start, stop = tensor["data_offsets"]
                 stream.seek(begin + start)
                 pieces = (stream.read(min(_PIECE_BYTES, stop - at)) for at in range(start, stop, _PIECE_BYTES))

@@ -27,6 +27,7 @@ def limited_threads() -> Iterator[None]:
     if "torch" not in sys.modules:
         yield
         return
+
     threads = sys.modules["torch"].get_num_threads()
     limit_threads()
     try:

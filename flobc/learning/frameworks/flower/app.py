@@ -63,11 +63,14 @@ _MAX_RETRIES = 10
 
 
 class FlowerApp:
-    """A folder with a Flower app. Only one thread at a time may use it.
+    """A Flower app. Only one thread at a time may use it.
 
-    ``overrides`` change the app's configuration, as ``--run-config`` of ``flwr run`` does: ``"key=1 other='text'"``.
+    Args:
+        folder: The app's folder, with its ``pyproject.toml``.
+        overrides: Changes of its configuration, as for ``--run-config`` of ``flwr run``: ``"key=1 other='text'"``.
 
-    **Raises** UsageError if the folder holds no complete app, or the configuration has no such key.
+    Raises:
+        UsageError: The folder holds no complete app, or the configuration has no such key.
     """
 
     def __init__(self, folder: Path, overrides: str = "") -> None:
@@ -75,38 +78,37 @@ class FlowerApp:
         TaskIdentity.task_id = 1
         TaskIdentity.run_id = RUN
         TaskIdentity.node_id = SERVER_NODE
+
         # flwr raises ValueError, FileNotFoundError and exceptions of the library click
         try:
             project = get_project_config(folder)
             known = get_fused_config_from_dir(folder, {})
         except Exception as error:
             raise UsageError(f"The folder {folder} holds no Flower app that can run: {error}") from error
-        try:
-            changes = parse_config_args([overrides])
-        except Exception as error:
-            raise UsageError(
-                f"The configuration {overrides!r} is not valid: {error} Write it as for --run-config, with texts in "
-                'quotes: penalty="l1".'
-            ) from error
-        for name in changes:
-            if name not in known:
-                raise UsageError(f"The app in {folder} has no configuration {name!r}{suggest(name, known)}")
-        self._run_config = {**known, **changes}
+        self._run_config = _override_config(folder, known, overrides)
+
         components = project["tool"]["flwr"]["app"]["components"]
         self.name: str = project["project"]["name"]
         self._client = load_app(components["clientapp"], UsageError, folder)
         self._server = load_app(components["serverapp"], UsageError, folder)
         self._has_warned = False
+
         modules = find_modules(folder)
-        self._at_server, self._at_asked, self._at_clients = (ModuleGlobals(modules) for _ in range(3))
+        self._at_server = ModuleGlobals(modules)
+        self._at_clients = ModuleGlobals(modules)
+        self._at_asked = ModuleGlobals(modules)  # for clients that the ServerApp calls before its first training
 
     def start_server(self, partitions: int = 0) -> ServerPlan:
-        """Run the ServerApp until it wants to train, and return its plan. **Raises** UsageError if it never does.
-
-        ``partitions`` is the number of clients that the server sees; 0: unknown.
+        """Run the ServerApp until it wants to train, and return its plan.
 
         Some apps create a folder for their results, and name it after the current second. If this folder exists,
         because the same app has just started elsewhere too, this method waits and tries again.
+
+        Args:
+            partitions: The number of clients that the server sees, or 0 if it is not known yet.
+
+        Raises:
+            UsageError: The ServerApp ends without training.
         """
         for _ in range(_MAX_RETRIES):
             with suppress(FileExistsError):
@@ -115,7 +117,7 @@ class FlowerApp:
         return self._start_server(partitions)
 
     def _start_server(self, partitions: int) -> ServerPlan:
-        own: list[Mapping[str, Any]] = []
+        own_starts: list[Mapping[str, Any]] = []
         clients = partitions or NODES
 
         def catch_strategy(*arguments: Any, **named: Any) -> NoReturn:
@@ -127,15 +129,15 @@ class FlowerApp:
             raise TrainingReached(lambda: ClassicPlan(self._at_server, chosen_strategy, self._get_parameters, clients))
 
         def catch_message(first: Sequence[Message]) -> NoReturn:
-            if own:
-                raise TrainingReached(lambda: OwnStartPlan(self._at_server, own[-1], first, clients))
+            if own_starts:
+                raise TrainingReached(lambda: OwnStartPlan(self._at_server, own_starts[-1], first, clients))
             raise TrainingReached(lambda: MessagePlan(self._at_server, first, clients))
 
         context = Context(RUN, SERVER_NODE, {}, RecordDict(), dict(self._run_config))
         grid = AnsweringGrid(clients, partial(self._call, self._at_asked), catch_message)
         with (
             self._at_server.used(),
-            _recording_own_starts(own),
+            _recording_own_starts(own_starts),
             _replaced(Strategy, "start", catch_strategy),
             _replaced(server_module, "start_grid", catch_classic),
         ):
@@ -148,9 +150,24 @@ class FlowerApp:
     def train(
         self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes
     ) -> tuple[Arrays, Metrics, bytes]:
-        """Return the model that the ClientApp trained, its metrics, and its new ``context.state``."""
+        """Let the ClientApp train.
+
+        Args:
+            arrays: The model to start from, by the app's names.
+            instructions: What else the strategy sends to this client.
+            node: The client's ``node_config``, which names its partition.
+            state: Its encoded ``context.state``, which is empty at first.
+
+        Returns:
+            The trained model, the app's metrics, and the new encoded state.
+
+        Raises:
+            DataError: The app reports an error, or the state is damaged.
+            UsageError: The app returns no model, or several.
+        """
         context = self._build_context(node, state)
         reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
+
         if context.state and not self._has_warned:
             self._has_warned = True
             logger.warning(
@@ -159,11 +176,14 @@ class FlowerApp:
                 self.name,
                 ", ".join(map(repr, context.state)),
             )
+
         records = list(reply.array_records.values())
         if len(records) != 1:
             raise UsageError(f"The ClientApp of {self.name} returned {len(records)} groups of arrays, not one model.")
-        kept = encode_records({context.node_id: context.state}) if context.state else b""
-        return {name: array.numpy() for name, array in records[0].items()}, _read_reply(reply), kept
+
+        new_state = encode_records({context.node_id: context.state}) if context.state else b""
+        trained = {name: array.numpy() for name, array in records[0].items()}
+        return trained, _read_reply(reply), new_state
 
     def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes) -> Metrics | None:
         """Return the metrics of the ClientApp's evaluation, or None if it has none. Its new state is dropped."""
@@ -181,6 +201,7 @@ class FlowerApp:
             if str(error).startswith(f"No {EVALUATE} function registered"):
                 return None
             raise
+
         status = reply.config_records.get("evaluateres.status", {})
         return None if status.get("code") == Code.EVALUATE_NOT_IMPLEMENTED.value else reply
 
@@ -212,6 +233,22 @@ class FlowerApp:
         if reply.has_error():
             raise DataError(f"The ClientApp of {self.name} could not {kind}: {reply.error.reason}")
         return reply.content
+
+
+def _override_config(folder: Path, known: Mapping[str, Any], overrides: str) -> dict[str, Any]:
+    """Return the ``known`` configuration of the app in a folder, with the user's changes."""
+    try:
+        changes = parse_config_args([overrides])
+    except Exception as error:  # flwr raises ValueError and exceptions of the library click
+        raise UsageError(
+            f"The configuration {overrides!r} is not valid: {error} Write it as for --run-config, with texts in "
+            'quotes: penalty="l1".'
+        ) from error
+
+    for name in changes:
+        if name not in known:
+            raise UsageError(f"The app in {folder} has no configuration {name!r}{suggest(name, known)}")
+    return {**known, **changes}
 
 
 def _read_reply(content: RecordDict) -> Metrics:

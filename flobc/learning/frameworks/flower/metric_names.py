@@ -30,9 +30,14 @@ class MetricNames:
     accuracy: str = ""
 
     def find_loss(self, metrics: Metrics) -> str | None:
-        """Return the name of the loss, or None. **Raises** UsageError if several metrics could be the loss."""
+        """Return the name of the loss, or None.
+
+        Raises:
+            UsageError: Several metrics could be the loss.
+        """
         if self.loss:
             return self.loss if self.loss in metrics else None
+
         usual = _find_first(metrics, _LOSSES)
         others = _list_matching(metrics, r"\w*loss")
         if usual is None and len(others) > 1:
@@ -55,8 +60,10 @@ class MetricNames:
     def rename(self, metrics: Metrics) -> dict[str, float]:
         """Return ``loss`` (NaN if there is none), ``accuracy`` if there is one, and the others by the app's names.
 
-        The number of examples is left out. **Raises** UsageError if the user's accuracy is missing, or as
-        :meth:`find_loss`.
+        The number of examples is left out.
+
+        Raises:
+            UsageError: The accuracy that the user has named is missing, or several metrics could be the loss.
         """
         loss = self.find_loss(metrics)
         accuracy = self.find_accuracy(metrics)
@@ -65,12 +72,16 @@ class MetricNames:
                 f"The app's evaluation has no metric {self.accuracy!r}; give accuracy-metric one of: "
                 f"{', '.join(metrics)}."
             )
+
         renamed = {"loss": float("nan") if loss is None else metrics[loss]}
         if accuracy is not None:
             renamed["accuracy"] = metrics[accuracy]
+
         taken = (loss, accuracy, _find_count(metrics))
-        others = {name: value for name, value in metrics.items() if name not in taken}
-        return renamed | {f"app_{name}" if name in _RESERVED else name: value for name, value in others.items()}
+        for name, value in metrics.items():
+            if name not in taken:
+                renamed[f"app_{name}" if name in _RESERVED else name] = value
+        return renamed
 
 
 def count_examples(metrics: Metrics) -> int:

@@ -23,7 +23,11 @@ def encode_records(groups: Mapping[int, RecordDict]) -> bytes:
 
 
 def decode_records(encoded: bytes) -> dict[int, RecordDict]:
-    """Return what :func:`encode_records` has got. **Raises** ValueError if the bytes are damaged."""
+    """Return the records from the result of :func:`encode_records`.
+
+    Raises:
+        ValueError: The bytes are damaged.
+    """
     try:
         return {
             node: RecordDict({name: _KINDS[kind](dict(values)) for name, kind, values in records})

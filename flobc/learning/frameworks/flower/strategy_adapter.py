@@ -99,6 +99,7 @@ def _split(message: Message) -> Instructions:
     content = message.content
     kind = message.metadata.message_type
     names = list(content.array_records)
+
     if not names:
         raise UsageError(
             "The ServerApp wants its clients to train, but sends them no model. FLoBC does not support secure "
@@ -109,6 +110,7 @@ def _split(message: Message) -> Instructions:
             f"The ServerApp sends {len(names)} groups of arrays to its clients ({', '.join(names)}), but a chain holds "
             "one model; use a strategy that sends only the model, such as FedAvg."
         )
+
     return Instructions(kind, names[0], copy.deepcopy({**content.config_records, **content.metric_records}))
 
 
@@ -123,7 +125,8 @@ def _find_optimizer(strategy: Any, library: ModuleType, method: str) -> dict[str
         numbers = {"server_learning_rate": strategy.server_learning_rate, "server_momentum": strategy.server_momentum}
     elif aggregate in (getattr(library.FedAdam, method), getattr(library.FedYogi, method)):
         name = "adam" if aggregate is getattr(library.FedAdam, method) else "yogi"
-        beta2, tau = (round(float(value), _PLACES) for value in (strategy.beta_2, strategy.tau))
+        beta2 = round(float(strategy.beta_2), _PLACES)
+        tau = round(float(strategy.tau), _PLACES)
         rule = f"{name}:formula=flower,beta2={beta2},tau={tau}"
         numbers = {"server_learning_rate": strategy.eta, "server_momentum": strategy.beta_1}
     else:
@@ -159,17 +162,22 @@ class ServerPlan:
         self.record = arrays
         self.arrays: Arrays = {name: array.numpy() for name, array in arrays.items()}
         self.clients = clients
+
         self._rounds: list[dict[int, Instructions]] = []
         self._evaluations: list[dict[int, Instructions]] = []
         self._feedback: list[bytes] = []
         self._has_warned = False
 
     def can_follow(self, feedback: Sequence[bytes]) -> bool:
-        """Return whether the strategy has got no other results than these, which are those of rounds 1, 2 and so on."""
-        return all(got == given for got, given in zip(self._feedback, feedback, strict=False))
+        """Return whether the strategy has received no other results than these, of the rounds 1, 2 and so on."""
+        return all(received == given for received, given in zip(self._feedback, feedback, strict=False))
 
     def follow(self, feedback: Sequence[bytes]) -> None:
-        """Give a ``listener`` the encoded replies of each round that it has not got yet. **Raises** DataError."""
+        """Give a ``listener`` the encoded replies of each round that it has not received yet.
+
+        Raises:
+            DataError: The replies of a round are damaged.
+        """
         while self.listener and len(self._feedback) < len(feedback):
             number = len(self._feedback) + 1
             results = feedback[number - 1]
@@ -240,12 +248,14 @@ class ServerPlan:
 
     def _read(self, messages: Iterable[Message]) -> dict[int, Instructions]:
         instructions = {}
-        first = None
+        first_model = None
         for message in messages:
-            instructions[message.metadata.dst_node_id] = own = _split(message)
+            own = _split(message)
+            instructions[message.metadata.dst_node_id] = own
+
             model = [array.data for array in message.content[own.arrays_name].values()]
-            first = first or model
-            if model != first and not self._has_warned:
+            first_model = first_model or model
+            if model != first_model and not self._has_warned:
                 self._has_warned = True
                 logger.warning("The app's strategy sends different models to its clients; a chain sends all the same.")
         return instructions
@@ -272,14 +282,17 @@ class StrategyPlan(ServerPlan):
     def __init__(self, variables: ModuleGlobals, arguments: Mapping[str, Any], clients: int) -> None:
         super().__init__(variables, arguments["initial_arrays"], clients)
         self._strategy: Strategy = arguments["self"]
+
         self.optimizer = _find_optimizer(self._strategy, strategies, "aggregate_train")
         if not self.optimizer and type(self._strategy).aggregate_train is not FedAvg.aggregate_train:
             self.replaced = type(self._strategy).__name__
         self.listener = _find_own(self._strategy, "aggregate_evaluate", "evaluate_metrics_aggr_fn")
         self.needed = _count_needed(self._strategy, _NEEDS)
         self.weighted_by = getattr(_list_wrapped(self._strategy)[-1], "weighted_by_key", "")
+
         self._evaluate_fn = arguments.get("evaluate_fn")
         self.evaluates_centrally = self._evaluate_fn is not None
+
         given = {kind: arguments.get(f"{kind}_config") for kind in (TRAIN, EVALUATE)}
         configs = {kind: ConfigRecord() if config is None else config for kind, config in given.items()}
         self._app_configs = configs
@@ -302,6 +315,7 @@ class StrategyPlan(ServerPlan):
     def _evaluate(self, number: int, record: ArrayRecord) -> Metrics | None:
         before = copy.deepcopy(self._app_configs)
         evaluation = None if self._evaluate_fn is None else self._evaluate_fn(number, record)
+
         # Flower would use a changed configuration. Here it would arrive late, and only in this process.
         for kind, config in self._app_configs.items():
             changed = sorted(name for name in {*config, *before[kind]} if config.get(name) != before[kind].get(name))
@@ -348,11 +362,13 @@ class ClassicPlan(ServerPlan):
         self.optimizer = _find_optimizer(strategy, classic_strategies, "aggregate_fit")
         if not self.optimizer and type(strategy).aggregate_fit is not ClassicFedAvg.aggregate_fit:
             self.replaced = type(strategy).__name__
+
         self.listener = _find_own(strategy, "aggregate_evaluate")
         # Most apps have a callback that only averages metrics. It can steer nothing if Flower configures the training.
         if _find_own(strategy, "configure_fit", "on_fit_config_fn"):
             self.listener = self.listener or _find_own(strategy, "evaluate_metrics_aggregation_fn")
         self.evaluates_centrally = bool(_find_own(strategy, "evaluate", "evaluate_fn"))
+
         self.needed = _count_needed(strategy, _CLASSIC_NEEDS)
         self._manager = _Clients(max(clients, self.needed))
         self._parameters = strategy.initialize_parameters(self._manager) or get_parameters()
@@ -403,12 +419,12 @@ class MessagePlan(ServerPlan):
 
 def read_metrics(records: Iterable[Mapping[str, Any]]) -> Metrics:
     """Return all single numbers in the records."""
-    return {
-        name: float(value)
-        for record in records
-        for name, value in record.items()
-        if isinstance(value, (int, float, np.number)) and not isinstance(value, bool)
-    }
+    metrics = {}
+    for record in records:
+        for name, value in record.items():
+            if isinstance(value, (int, float, np.number)) and not isinstance(value, bool):
+                metrics[name] = float(value)
+    return metrics
 
 
 class TrainingReached(BaseException):  # not an Exception, because a ServerApp may catch those
@@ -484,14 +500,15 @@ class AnsweringGrid(_SilentGrid):
         training = [message for message in messages if message.metadata.message_type.startswith(TRAIN)]
         if training:
             self._end(training)
-        sent = []
+
+        names = []
         for message in messages:
-            kind = message.metadata.message_type
-            content = message.content
             node = {"partition-id": message.metadata.dst_node_id - get_node_id(0), "num-partitions": self._nodes}
-            sent.append(str(len(self._replies)))
-            self._replies[sent[-1]] = Message(self._call(content, kind, node), reply_to=message)
-        return sent
+            content = self._call(message.content, message.metadata.message_type, node)
+            name = str(len(self._replies))
+            self._replies[name] = Message(content, reply_to=message)
+            names.append(name)
+        return names
 
     def pull_messages(self, message_ids: Iterable[str]) -> Iterable[Message]:
         """Return the answers with these names."""

@@ -56,12 +56,16 @@ _CLEAR_LEAD = 0.02
 
 
 def build_flower_task(path: str, overrides: str) -> FlowerTask:
-    """Return the task for the app in a folder. ``overrides`` is empty or ``key=value key=value``.
+    """Return the task for a Flower app.
 
-    The values change the app's configuration. Three are for FLoBC: ``num-partitions``, by default one per trainer,
-    and ``loss-metric`` and ``accuracy-metric``, which name metrics of the app's evaluation.
+    Args:
+        path: The app's folder.
+        overrides: Changes of the app's configuration, as ``key=value key=value``, or an empty text. Three keys are for
+            FLoBC: ``num-partitions``, by default one per trainer, and ``loss-metric`` and ``accuracy-metric``, which
+            name metrics of the app's evaluation.
 
-    **Raises** UsageError if there is no usable app.
+    Raises:
+        UsageError: The folder holds no usable app.
     """
     folder = Path(path).expanduser()
     if not path or not (folder / "pyproject.toml").is_file():
@@ -69,12 +73,16 @@ def build_flower_task(path: str, overrides: str) -> FlowerTask:
             f"There is no Flower app in {path or 'the empty path'!r}: the file pyproject.toml is missing. Give the "
             "folder that flwr new created, as flower:PATH."
         )
+
     from flobc.learning.frameworks.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
 
-    partitions = _PARTITIONS.search(overrides)
+    app_overrides = _METRICS.sub("", _PARTITIONS.sub("", overrides))
     with redirect_stdout(sys.stderr):  # an app may print while it is imported, and stdout is for results
-        app = FlowerApp(folder, _METRICS.sub("", _PARTITIONS.sub("", overrides)))
-    return FlowerTask(app, int(partitions[1]) if partitions else 0, MetricNames(**dict(_METRICS.findall(overrides))))
+        app = FlowerApp(folder, app_overrides)
+
+    partitions = _PARTITIONS.search(overrides)
+    names = MetricNames(**dict(_METRICS.findall(overrides)))
+    return FlowerTask(app, int(partitions[1]) if partitions else 0, names)
 
 
 class FlowerTask:
@@ -82,6 +90,11 @@ class FlowerTask:
 
     The vector holds the app's arrays of floating-point numbers. Other arrays, such as BatchNorm's counters, keep their
     first value.
+
+    Args:
+        app: The loaded app.
+        partitions: Into how many parts the app divides its data. 0 means one for each trainer.
+        names: Which of its metrics are the loss and the accuracy. The default is the usual names.
     """
 
     default_settings = TrainSettings()
@@ -89,14 +102,15 @@ class FlowerTask:
     is_serial = True
 
     def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:
-        self._names = names or MetricNames()
-        self._has_warned = False
-        self._app = app
-        self._fixed = partitions
-        self._partitions = partitions
-        self._plans: dict[int, ServerPlan] = {}
-        self._nodes: list[dict[str, Any]] = []
         self.name = app.name
+        self._app = app
+        self._names = names or MetricNames()
+        self._fixed_partitions = partitions
+
+        self._partitions = partitions  # if they are not fixed, ``load_partitions`` sets them
+        self._plans: dict[int, ServerPlan] = {}  # by the number of clients
+        self._nodes: list[dict[str, Any]] = []
+        self._has_warned = False
 
     @property
     def _plan(self) -> ServerPlan:
@@ -122,7 +136,7 @@ class FlowerTask:
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return the preset that computes Flower's model, with the optimiser and the sample of the app's strategy."""
-        plan = self._get_plan(self._fixed or trainers)
+        plan = self._get_plan(self._fixed_partitions or trainers)
         selected_ppm = min(PPM, plan.count_selected() * PPM // max(1, plan.clients))
         values = {"preset": "flower", "server_optimizer": "none", **plan.optimizer, "participation": selected_ppm / PPM}
         reason = 'a Flower app has training settings of its own, as in --task "flower:PATH local-epochs=2"'
@@ -130,12 +144,13 @@ class FlowerTask:
 
     @property
     def notes(self) -> Sequence[str]:
-        """Sentences about what the chain computes otherwise than the app's ServerApp would."""
+        """Sentences about where the chain's computation differs from that of the app's ServerApp."""
         plan = self._plan
         notes = list(self._describe_aggregation())
         notes.append(
             "unlike Flower's server, validators reject updates that they find harmful, unless --scoring is none"
         )
+
         if plan.evaluates_centrally:
             notes.append(
                 "the app's central evaluation runs beside the training, so the configuration of a round must not "
@@ -143,6 +158,7 @@ class FlowerTask:
             )
         if plan.own_loop:
             notes.append(f"{plan.own_loop} runs only until the first training; what it does between rounds is left out")
+
         selected = plan.count_selected()
         if plan.needed > plan.clients:
             notes.append(f"the app's strategy needs {plan.needed} clients and sees as many, but {plan.clients} train")
@@ -155,12 +171,13 @@ class FlowerTask:
         return notes
 
     def _describe_aggregation(self) -> Sequence[str]:
-        name = self._plan.replaced
         if self._plan.optimizer:
             options = " ".join(f"--{key.replace('_', '-')} {value}" for key, value in self._plan.optimizer.items())
             has_statistics = any(tensor.kind in _STATISTICS.values() for tensor in self._info.tensors)
             apart = "; unlike Flower, the chain only averages running statistics" if has_statistics else ""
             return (f"the app's strategy corresponds to {options}, which the preset flower uses unless changed{apart}",)
+
+        name = self._plan.replaced
         if name is None:
             return ()
         lost = ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""
@@ -176,18 +193,25 @@ class FlowerTask:
             return self.pack(self._app.start_server(self._partitions).arrays)
 
     def load(self, source: DataSource) -> Splits:
-        """Refuse, because only the app can load its data. **Raises** UsageError."""
+        """Refuse, because only the app can load its data.
+
+        Raises:
+            UsageError: Always.
+        """
         raise UsageError(f"{self.name} is a Flower app, which loads its data itself; there is nothing to split.")
 
     def load_partitions(self, source: DataSource, partitions: int) -> Splits:
         """Return an example for each partition. The app gets these values as its ``node_config``."""
-        self._partitions = partitions = self._fixed or partitions
+        partitions = self._fixed_partitions or partitions
+        self._partitions = partitions
+
         node: dict[str, npt.NDArray[Any]] = {
             "partition-id": np.arange(partitions),
             "num-partitions": np.full(partitions, partitions),
         }
         if source.directory is not None:
             node["data-path"] = np.full(partitions, str(source.directory))
+
         clients = Examples(node, np.full(partitions, _AT_CLIENT))
         self._nodes = _list_nodes(clients)
         return Splits(clients, clients, Examples(node, np.full(partitions, _AT_SERVER)))
@@ -198,7 +222,8 @@ class FlowerTask:
 
     def get_feedback_receiver(self) -> str | None:
         """Return the app's strategy, if the app's own code gets the results of the clients' evaluations."""
-        return self._plan.listener and f"the app's strategy {self._plan.listener}"
+        listener = self._plan.listener
+        return f"the app's strategy {listener}" if listener else None
 
     def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
         """Return the replies of the clients that the strategy asks to evaluate this model."""
@@ -206,10 +231,13 @@ class FlowerTask:
 
         arrays = self._unpack(vector)
         nodes = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
+
         replies = {}
         with _calling(0):
             selected = self._follow(self._partitions, feedback).select_evaluations(len(feedback) + 1)
-            for node_id in filter(nodes.__contains__, selected):  # a strategy may see more clients than there are
+            for node_id in selected:
+                if node_id not in nodes:  # a strategy may see more clients than there are
+                    continue
                 state = _get_state(states, nodes[node_id])
                 reply = self._app.request_evaluation(arrays, selected[node_id], nodes[node_id], state)
                 if reply is not None:
@@ -217,7 +245,7 @@ class FlowerTask:
         return record_encoding.encode_records(replies)
 
     def _follow(self, clients: int, feedback: Sequence[bytes]) -> ServerPlan:
-        """Return the plan of a ServerApp that has got these results. One that has followed another run starts over."""
+        """Return the plan of a ServerApp that received these results. One that has followed another run starts over."""
         if not self._get_plan(clients).can_follow(feedback):
             with _calling(0):
                 self._plans[clients] = self._app.start_server(clients)
@@ -240,15 +268,28 @@ class FlowerTask:
         *,
         feedback: Sequence[bytes],
     ) -> tuple[TrainResult, bytes]:
-        """Let the ClientApp train with this ``context.state``, as the strategy wants it after the earlier ``feedback``.
+        """Let the ClientApp train, as the strategy wants it after the earlier evaluations.
 
-        **Raises** UsageError if the app returns another model.
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The one example that names the trainer's partition.
+            settings: Only their round is used, because the app has its own settings.
+            seed: The seed of the default generators while the app runs.
+            state: The client's encoded ``context.state``, which is empty at first.
+            feedback: The clients' encoded replies to the evaluations of the rounds 1, 2 and so on.
+
+        Returns:
+            The result of the training, and the client's new state.
+
+        Raises:
+            UsageError: The app returns other arrays than those of the first model.
         """
         (node,) = _list_nodes(examples)
         with _calling(seed):
             plan = self._follow(node["num-partitions"], feedback)
             instructions = plan.get_training(settings.round or 1, node["partition-id"])
             arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
+
         count = round(metrics[plan.weighted_by]) if plan.weighted_by in metrics else count_examples(metrics)
         return TrainResult(self.pack(arrays), count, find_training_loss(metrics)), state
 
@@ -256,7 +297,10 @@ class FlowerTask:
         """Let the app evaluate the model. Without accuracy among the app's metrics, the accuracy is NaN.
 
         Clients evaluate for validators, and the server measures the test accuracy. If one of them does not evaluate,
-        the other does it. **Raises** UsageError if none of them returns a loss, or if it is unclear which metric it is.
+        the other does it.
+
+        Raises:
+            UsageError: Neither returns a loss, or it is unclear which metric is the loss.
         """
         metrics, count = self._evaluate(vector, examples)
         return Evaluation(metrics["loss"], metrics.get("accuracy", float("nan")), count)
@@ -281,6 +325,7 @@ class FlowerTask:
         if not weights:
             return []
         biases = self._unpack(vector) | {name: np.zeros_like(arrays[name]) for name in weights}
+
         try:
             with _calling(0):
                 results = [self._evaluate_at_clients(each, _list_nodes(test)) for each in (arrays, biases)]
@@ -290,6 +335,7 @@ class FlowerTask:
         except (DataError, UsageError) as error:
             logger.warning("The model of %s cannot be compared with a constant answer: %s", self.name, error)
             return []
+
         evidence = _compare(own, constant, count)
         if not evidence:
             return []
@@ -307,12 +353,14 @@ class FlowerTask:
             else:
                 parts = self._evaluate_at_server(arrays, number, needs_loss=False)
                 parts = parts or self._evaluate_at_clients(arrays, nodes, states)
+
         if not parts:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
                 f"return a metric named {self._names.loss or 'loss'} from a function with @app.evaluate() in the "
                 "ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
             )
+
         loss = self._names.find_loss(parts[0])
         if loss is not None and self._names.is_guessed(loss) and not self._has_warned:
             self._has_warned = True
@@ -346,7 +394,11 @@ class FlowerTask:
         return [metrics] if is_useful else []
 
     def pack(self, arrays: Mapping[str, npt.NDArray[Any]]) -> Vector:
-        """Return the vector of a model. **Raises** UsageError if its arrays are not those of the first model."""
+        """Return the vector of a model, float32 of shape (D,).
+
+        Raises:
+            UsageError: Its arrays have other names or shapes than those of the first model.
+        """
         shapes = {tensor.name: tensor.shape for tensor in self._info.tensors}
         actual_shapes = {name: array.shape for name, array in arrays.items()}
         if actual_shapes != shapes:
@@ -355,6 +407,7 @@ class FlowerTask:
                 f"{self.name} returned another model than the ServerApp's first one (see the array {odd[0]!r}). A "
                 "chain averages models, so all of them need the same arrays with the same shapes."
             )
+
         vector = np.empty(self._info.size, np.float32)
         for tensor, start, stop in self._info.layout:
             vector[start:stop] = arrays[tensor.name].reshape(-1)
@@ -384,6 +437,7 @@ def _compare(own: Metrics, constant: Metrics, count: int) -> str:
     accuracy, baseline = (each.get("accuracy", np.nan) for each in (own, constant))
     if accuracy == baseline:
         return f"its accuracy is {accuracy:.4f} with and without its weights"
+
     # An overconfident model may have a high loss, and still be ahead by two standard errors.
     standard_error = np.sqrt(max(0, baseline * (1 - baseline)) / count) if count > 1 else 0
     is_ahead = accuracy - baseline > 2 * standard_error
@@ -406,7 +460,7 @@ def _describe(name: str, array: npt.NDArray[Any]) -> TensorInfo:
 
 
 def _list_nodes(examples: Examples) -> list[dict[str, Any]]:
-    """Return the ``node_config`` for each partition. **Raises** UsageError if an attack changed the examples."""
+    """Return the ``node_config`` for each partition. Examples that an attack has changed are refused."""
     if not isinstance(examples.features, Mapping) or not np.isin(examples.labels, (_AT_CLIENT, _AT_SERVER)).all():
         raise UsageError("A Flower app loads its data itself, so attacks that change examples do not work with it.")
     columns = {name: np.asarray(array).tolist() for name, array in examples.features.items()}

@@ -13,26 +13,35 @@ from flobc.errors import UsageError
 
 
 def count_examples(data: Any, argument: str) -> int:
-    """Return the number of examples of a loader, a dataset or arrays. A number stands for itself.
+    """Return the number of examples of a loader, a dataset or arrays.
 
-    **Raises** UsageError that names the ``argument`` of ``federate``.
+    Args:
+        data: What the script has given to ``federate``. A number stands for itself.
+        argument: The name of that argument, ``training`` or ``validation``, for the error.
 
-    >>> count_examples(([[0.1], [0.2], [0.3]], [0, 1, 1]), "training")
-    3
+    Raises:
+        UsageError: The data has no length, or its length may be that of its batches.
+
+    Examples:
+        >>> count_examples(([[0.1], [0.2], [0.3]], [0, 1, 1]), "training")
+        3
     """
-    choice = "NUMBER" if argument == "training" else "DATA with a length"
     if isinstance(data, Integral) and int(data) > 0:
         return int(data)
     if isinstance(data, tuple | Mapping) and data:  # inputs and labels
-        return count_examples(next(iter(data.values() if isinstance(data, Mapping) else data)), argument)
+        parts = data.values() if isinstance(data, Mapping) else data
+        return count_examples(next(iter(parts)), argument)
     if isinstance(data, list) and data and all(hasattr(each, "batch_sampler") for each in data):
         return sum(count_examples(each, argument) for each in data)
+
+    choice = "NUMBER" if argument == "training" else "DATA with a length"
     if hasattr(data, "batch_sampler"):
         if data.batch_sampler is None:
             raise UsageError(
                 f"With batch_size=None, an item may be a batch or an example; give flobc.federate {argument}={choice}."
             )
         data = data.sampler if isinstance(data.sampler, SubsetRandomSampler | list | range) else data.dataset
+
     try:
         return len(data)
     except TypeError:
@@ -54,7 +63,8 @@ def count_batch(batch: Any) -> int:
     if hasattr(batch, "num_graphs"):
         return int(batch.num_graphs)
     if isinstance(batch, Mapping | tuple | list):
-        return next(filter(None, map(count_batch, batch.values() if isinstance(batch, Mapping) else batch)), 0)
+        parts = batch.values() if isinstance(batch, Mapping) else batch
+        return next((count for count in map(count_batch, parts) if count), 0)
     return len(batch) if getattr(batch, "ndim", 0) else 0
 
 

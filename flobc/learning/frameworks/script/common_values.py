@@ -54,7 +54,7 @@ class CommonValues(BaseModel):
 
 
 missing = CommonValues()
-"""What this process has asked for in vain."""
+"""This process's summaries of the values that the script has asked for, but the file lacks."""
 
 
 def common_classes(name: str, *data: Any) -> list[Any]:
@@ -65,7 +65,8 @@ def common_classes(name: str, *data: Any) -> list[Any]:
         *data: This site's labels, each of shape (N,), as texts or whole numbers. Or datasets such as the
             ``ImageFolder`` of torchvision or timm, whose examples then get the common numbers.
 
-    **Raises** DataError if a label is not among the common classes, or if the file is damaged.
+    Raises:
+        DataError: A label is not among the common classes, or the file is damaged.
 
     Examples:
         >>> from flobc import common_classes
@@ -74,14 +75,19 @@ def common_classes(name: str, *data: Any) -> list[Any]:
     """
     sources = [getattr(each, "reader", each) for each in data]
     own = {label for source in sources for label in _list_labels(source)}
+
     path = _find_file()
     classes = read_common(path).classes.get(name)
     if classes is None:
-        classes = missing.classes[name] = _sort(own.union(missing.classes.get(name, ())))
-    if unknown := _sort(own.difference(classes)):
+        classes = _sort(own.union(missing.classes.get(name, ())))
+        missing.classes[name] = classes
+
+    unknown = _sort(own.difference(classes))
+    if unknown:
         raise DataError(
             f"The class {unknown[0]!r} is not among the {name} in {path.name}; add it there for a new chain."
         )
+
     for source in sources:
         if hasattr(source, "class_to_idx"):
             _renumber(source, classes)
@@ -98,7 +104,8 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
     Returns:
         Two arrays of shape (...), or tensors for a tensor. A constant column has the deviation 1.
 
-    **Raises** DataError if the file has another number of columns, or is damaged.
+    Raises:
+        DataError: The file has another number of columns, or is damaged.
 
     Examples:
         >>> from flobc import common_statistics
@@ -108,12 +115,15 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
     is_tensor = hasattr(values, "new_tensor")
     array = np.asarray(values.detach().cpu().double() if is_tensor else values)
     shape = array.shape[1:]
+
     path = _find_file()
     found = read_common(path).statistics.get(name) or missing.statistics.get(name)
     if found is None:
-        found = missing.statistics[name] = _summarize(array.reshape(len(array), -1).astype(float))
+        found = _summarize(array.reshape(len(array), -1).astype(float))
+        missing.statistics[name] = found
     if not len(found.mean) == len(found.std) == math.prod(shape):
         raise DataError(f"{name} has {math.prod(shape)} columns here, but not in {path.name}; use the same columns.")
+
     dtype = array.dtype if array.dtype.kind == "f" else float
     mean = np.array(found.mean, dtype).reshape(shape)
     std = np.array([each or 1 for each in found.std], dtype).reshape(shape)
@@ -124,7 +134,11 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
 
 
 def read_common(path: Path) -> CommonValues:
-    """Return the values in a file, or none if there is no file. **Raises** DataError."""
+    """Return the values in a file, or none if there is no file.
+
+    Raises:
+        DataError: The file is damaged.
+    """
     try:
         return CommonValues.model_validate_json(path.read_bytes()) if path.exists() else CommonValues()
     except ValidationError as error:
@@ -132,7 +146,11 @@ def read_common(path: Path) -> CommonValues:
 
 
 def require_public(path: Path) -> None:
-    """Check that a proposal may publish a file that an earlier command wrote (STUDY-14). **Raises** DataError."""
+    """Check that a proposal may publish a file that an earlier command wrote (STUDY-14).
+
+    Raises:
+        DataError: The user has not marked it as public, or it is damaged.
+    """
     if not read_common(path).public:
         raise DataError(
             f"All members would see {path.name}, which may come from private data; delete it, or add "
@@ -141,13 +159,19 @@ def require_public(path: Path) -> None:
 
 
 def add_pooled(path: Path, sites: Sequence[CommonValues]) -> None:
-    """Add the pooled summaries of these sites to a file. **Raises** UsageError."""
+    """Add the pooled summaries of these sites to a file, which then no longer counts as public.
+
+    Raises:
+        DataError: The sites have different columns, or too few values.
+        UsageError: The file cannot be written.
+    """
     common = read_common(path)
     common.public = False
     for name in sorted({name for site in sites for name in site.classes}):
         common.classes[name] = _sort({label for site in sites for label in site.classes.get(name, ())})
     for name in sorted({name for site in sites for name in site.statistics}):
         common.statistics[name] = _pool(name, [site.statistics[name] for site in sites if name in site.statistics])
+
     partial = path.with_suffix(".part")
     try:
         partial.write_text(common.model_dump_json(indent=1, exclude_defaults=True) + "\n", encoding="utf-8")
@@ -169,6 +193,7 @@ def _sort(labels: set[Any]) -> list[Any]:
 def _list_labels(source: Any) -> list[Any]:
     if hasattr(source, "class_to_idx") and hasattr(source, "samples"):
         return list(source.class_to_idx)
+
     labels = []
     for item in source:
         label = item.item() if getattr(item, "ndim", None) == 0 else item
@@ -182,6 +207,7 @@ def _list_labels(source: Any) -> list[Any]:
 
 
 def _renumber(folder: Any, classes: Sequence[Any]) -> None:
+    """Give the examples of an ``ImageFolder`` the numbers of the common classes."""
     numbers = {label: number for number, label in enumerate(classes)}
     new = {old: numbers[label] for label, old in folder.class_to_idx.items()}
     folder.samples[:] = [(file, new[old]) for file, old in folder.samples]  # in place, because imgs is the same list
@@ -192,7 +218,8 @@ def _renumber(folder: Any, classes: Sequence[Any]) -> None:
 
 def _summarize(columns: Array) -> Statistics:
     known = np.ma.masked_invalid(columns)
-    mean, std = (each.filled(0).tolist() for each in (known.mean(0), known.std(0)))
+    mean = known.mean(0).filled(0).tolist()
+    std = known.std(0).filled(0).tolist()
     return Statistics(mean=mean, std=std, count=known.count(0).tolist())
 
 
@@ -202,9 +229,12 @@ def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
     counts = np.array([site.count for site in sites])
     if counts.sum(0).min() < _FEWEST_VALUES:
         raise DataError(f"A column of {name} has fewer than {_FEWEST_VALUES} values; use more examples.")
+
     means = np.array([site.mean for site in sites])
-    mean = np.average(means, 0, counts)
-    std = np.sqrt(np.average(np.square([site.std for site in sites]) + (means - mean) ** 2, 0, counts))
+    mean = np.average(means, axis=0, weights=counts)
+    variances = np.square([site.std for site in sites]) + (means - mean) ** 2  # each around the common mean
+    std = np.sqrt(np.average(variances, axis=0, weights=counts))
     std[std <= np.finfo(np.float32).eps * np.abs(mean)] = 1  # a constant column, apart from rounding
+
     places = [_DIGITS - 1 - math.floor(math.log10(each)) for each in std]
     return Statistics(mean=list(map(round, mean.tolist(), places)), std=list(map(round, std.tolist(), places)))

@@ -118,14 +118,20 @@ def main() -> None:
     os.environ[FOLDER_VARIABLE] = folder
     os.environ[_PROCESS_VARIABLE] = str(os.getpid())
     threading.Thread(target=_end_with_node, args=(Path(folder),), daemon=True).start()
-    sys.path[:] = [str(Path(sys.argv[0]).parent), *(each for each in sys.path if Path(each) != Path(__file__).parent)]
+
+    # As if Python had started the script: its folder takes the place of this file's.
+    script = sys.argv[0]
+    others = [each for each in sys.path if Path(each) != Path(__file__).parent]
+    sys.path[:] = [str(Path(script).parent), *others]
+
     if seeding == "common":
         _seed_generators(SEED)
     else:
         _seed_generators(SEED + 1)
         _seed_each_parameter()
+
     with ending_on_error():
-        runpy.run_path(sys.argv[0], run_name="__main__")
+        runpy.run_path(script, run_name="__main__")
 
 
 if __name__ == "__main__":

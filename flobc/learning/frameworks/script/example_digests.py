@@ -26,6 +26,7 @@ def digest_examples(data: Any) -> list[str]:
     """
     if not getattr(data, "num_workers", 0):
         return _digest(data)
+
     # In a worker too, because a dataset may open a file on first use, which the later workers must not share.
     one: Any = [0]
     reader = DataLoader(
@@ -38,6 +39,7 @@ def _digest(data: Any) -> list[str]:
     digests = _digest_once(data)
     if digests == _digest_once(data):
         return digests
+
     # A transform has its own generator, so only a subset's indices can show the split.
     parts = (data.sampler, data.dataset) if hasattr(data, "batch_sampler") else (data,)
     return [f"index {index}" for part in parts for index in sorted(map(int, getattr(part, "indices", ())))]
@@ -74,7 +76,9 @@ def _read_examples(data: Any) -> Iterator[bytes]:
 
 
 def _read_items(dataset: Any, indices: Iterable[int]) -> Iterator[bytes]:
-    for index in () if isinstance(dataset, IterableDataset) else indices:
+    if isinstance(dataset, IterableDataset):
+        return
+    for index in indices:
         source, place = locate_item(dataset, index)
         if hasattr(source, "class_to_idx") and hasattr(source, "samples"):
             yield str(source.samples[place][0]).encode()

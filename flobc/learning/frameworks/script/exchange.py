@@ -1,4 +1,9 @@
-"""Pauses a script's loop between rounds, and serves its node meanwhile. All ranks run this code together."""
+"""Pauses a script's loop between rounds, and serves its node meanwhile. All ranks run this code together.
+
+**Theory of operation.** The script keeps its own loop, and calls the exchange after each optimizer step. When a round
+has its steps, that call writes the weights for the node and does not return. It serves the node's requests to evaluate
+or save a model, until a request to train arrives. Then it returns with that request's weights in the script's module.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 import numpy as np
@@ -57,7 +62,21 @@ _AFFIX = re.compile(r"^(eval|val|valid|validation|test)[_/]|[_/](val|valid|valid
 _ACCURACY = re.compile(r"acc|((sparse_)?categorical_|binary_)accuracy")
 
 
-@dataclass(frozen=True)
+class Validation(NamedTuple):
+    """The result of a script's validation on one rank.
+
+    Attributes:
+        metrics: This rank's metrics, by the script's names.
+        weight: How much they count among those of all ranks. 0 means that this rank had no batch.
+        examples: The number of validation examples of all ranks.
+    """
+
+    metrics: Mapping[str, Any]
+    weight: int
+    examples: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class Loop:
     """What FLoBC needs of a library's loop once this has begun.
 
@@ -65,26 +84,30 @@ class Loop:
         module: The model, with or without wrappers.
         optimizers: The torch optimizers, perhaps wrapped by a library.
         examples: The number of training examples of all ranks.
-        evaluate: Returns this rank's metrics and their weight among the ranks, and the number of all examples.
+        evaluate: Runs the script's validation.
+        training_data: The training data, as the script has it.
+        validation_data: The same for the validation.
+        length: The steps that the loop plans, or else those of an epoch. None if they are unknown.
         reset_optimizer: Forgets the moments of an optimizer that is not torch's.
         get_learning_rate: Returns the rate of such an optimizer.
         stages: For a loop without callbacks: decides which steps of optimizers count.
-        data: The training and the validation data, as the script has them.
-        length: The steps that the loop plans, or else those of an epoch. None if they are unknown.
         tokenizer: What prepares the inputs of a transformers model.
+        varying: The attributes of the model that sites need not share.
         warnings: Sentences for the node's user.
     """
 
     module: nn.Module
     optimizers: Sequence[Any]
     examples: int
-    evaluate: Callable[[], tuple[Mapping[str, Any], int, int]]
+    evaluate: Callable[[], Validation]
+    training_data: Any
+    validation_data: Any
+    length: float | None
     reset_optimizer: Callable[[], None] = lambda: None
     get_learning_rate: Callable[[], float] = lambda: 0
     stages: Stages | None = None
-    data: tuple[Any, Any] = (None, None)
-    length: float | None = None
     tokenizer: Any = None
+    varying: frozenset[str] = frozenset()
     warnings: tuple[str, ...] = ()
 
 
@@ -94,33 +117,54 @@ class Exchange:
     An error in them ends the script. A loop that skips failed batches would otherwise hide it, and never answer.
     """
 
+    # These exist once the first loop has begun.
+    _loop: Loop
+    _ranks: Ranks
+    _weights: Weights
+    _export: Export
+
     def __init__(self, folder: Path) -> None:
-        self.metric: ChainMetric | None = None
-        self.trainers: WeakSet[Any] = WeakSet()  # those that have the callback
-        self.varying: set[str] = set()  # attributes of the model that sites need not share
         self._folder = folder
+        self._metric: ChainMetric | None = None
+        self._trainers: WeakSet[Any] = WeakSet()  # those that have the callback
+
+        self._is_in_loop = False
         self._training = Request(action="train")
         self._rates: list[float] = []  # one for each step of this training
-        self._trained: set[int] = set()
-        self._optimizers: WeakSet[Any] = WeakSet()
-        self._unchecked: list[Any] = []
-        self._is_in_loop = False
+        self._trained: set[int] = set()  # the ids of the model's parameters
+
+        self._optimizers: WeakSet[Any] = WeakSet()  # all that train the model
+        self._counted: list[Any] = []  # those whose steps are the steps of a round
+        self._unchecked: list[Any] = []  # those that may still turn out to keep a copy of the weights
+
+    def choose_metric(self, metric: ChainMetric | None) -> None:
+        """Note the metric of a call of ``federate``. The last call before the first loop decides."""
+        self._metric = metric
+
+    def add_trainer(self, trainer: Any) -> bool:
+        """Note that a library's ``Trainer`` gets the callback. Return False if it already has it."""
+        is_new = trainer not in self._trainers
+        self._trainers.add(trainer)
+        return is_new
 
     @ending_on_error()
     def begin(self, loop: Loop) -> None:
         """Describe the model, and return with the first round's weights. A later loop continues the open round."""
         if not is_launched():
             raise UsageError(OWN_RANKS)
+
         is_later = bool(self._trained)
         trained = _identify_weights(loop.module)
         if is_later and trained != self._trained:
             raise UsageError("A second loop trains another model, but a chain has only one; federate only one model.")
+
         self._trained = trained
         self._loop = loop
         self._is_in_loop = True
         self._counted = [unwrap_optimizer(each) for each in loop.optimizers]
         for optimizer in self._counted:
             self._adopt(optimizer)
+
         if not is_later:
             self._introduce(loop)
 
@@ -151,6 +195,7 @@ class Exchange:
             return
         self.require_loop()
         self._optimizers.add(optimizer)
+
         if self._loop.stages is not None and self._loop.stages.note_step(optimizer):
             if optimizer not in self._counted:
                 self._counted = [optimizer]
@@ -158,30 +203,33 @@ class Exchange:
             self.count_step()
 
     def _introduce(self, loop: Loop) -> None:
+        """Send the node the description and the first weights of the script's model, and wait for a round."""
         self._ranks = Ranks()
         if self._ranks.is_first:
             self._claim_folder()
         self._weights = Weights(loop.module, self._ranks)
+
         register_optimizer_step_post_hook(self._on_step)
         watch_loads(unwrap(loop.module))
         renew_generators()
+
         self._weights.store(self._folder / VECTOR, is_trained=False)
-        info = self._weights.info
         self._export = Export(loop.module, self._weights, loop.tokenizer, loop.evaluate)
-        self._serve(
-            Description(
-                tensors=info.tensors,
-                embeddings=info.embeddings,
-                files=self._export.digest_files(),
-                constants=self._export.digest_constants(),
-                shared={} if missing.list_names() else self._digest_shared(loop),
-                missing=missing,
-                examples=loop.examples,
-                trained=digest_examples(loop.data[0]),
-                held_out=self._ranks.gather(digest_examples(loop.data[1])),
-                metric=self.metric,
-                warnings=loop.warnings,
-            )
+        self._serve(self._describe(loop))
+
+    def _describe(self, loop: Loop) -> Description:
+        return Description(
+            tensors=self._weights.info.tensors,
+            embeddings=self._weights.info.embeddings,
+            files=self._export.digest_files(),
+            constants=self._export.digest_constants(),
+            shared={} if missing.list_names() else self._digest_shared(loop),
+            missing=missing,
+            examples=loop.examples,
+            trained=digest_examples(loop.training_data),
+            held_out=self._ranks.gather(digest_examples(loop.validation_data)),
+            metric=self._metric,
+            warnings=loop.warnings,
         )
 
     @ending_on_error()
@@ -190,10 +238,12 @@ class Exchange:
         if self._training.action == "finish":
             self._serve(Reply())
         validate_no_load(unwrap(self._loop.module))
+
         rates = (float(group.get("lr") or 0) for optimizer in self._counted for group in optimizer.param_groups)
         self._rates.append(max(rates, default=self._loop.get_learning_rate()))
         if len(self._rates) < self._training.steps:
             return
+
         while self._unchecked:
             validate_no_copy(self._unchecked.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
@@ -201,13 +251,16 @@ class Exchange:
 
     def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
         module = unwrap(loop.module)
-        digests = digest_classes(read_classes(*loop.data) or read_classes(getattr(module, "config", None)))
+        classes = read_classes(loop.training_data, loop.validation_data)
+        digests = digest_classes(classes or read_classes(getattr(module, "config", None)))
+
         if hasattr(loop.tokenizer, "get_vocab") and not is_of_transformers(module):  # that has its files compared
             digests[VOCABULARY] = digest_text(repr(sorted(loop.tokenizer.get_vocab().items())))
         if loop.length:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
         digests |= self._weights.digest_buffers() | digest_unsaved(module, with_floats=True)
-        return {name: digest for name, digest in digests.items() if name not in self.varying}
+
+        return {name: digest for name, digest in digests.items() if name not in loop.varying}
 
     def _claim_folder(self) -> None:
         try:
@@ -227,10 +280,12 @@ class Exchange:
         while True:
             if self._ranks.is_first:
                 answer.send(self._folder)
+
             request = self._await_request()
             self._weights.load(self._folder / VECTOR)
             if request.action in ("reference", "recover"):
                 self._reset_optimizers()
+
             if request.steps or request.action == "finish":
                 self._training = request
                 self._rates = []
@@ -262,19 +317,25 @@ class Exchange:
         with own_randomness(EVALUATION_SEED), torch.no_grad():
             self._loop.module.eval()
             yield
+
         self._loop.module.train()
         for layer, is_training in modes.items():
             layer.training = is_training
 
     def _evaluate(self) -> Reply:
         with watching_copies(unwrap(self._loop.module)) as copies:
-            metrics, weight, examples = self._loop.evaluate()
-        parts = [part for part in self._ranks.gather((name_metrics(metrics) if weight else {}, weight)) if part[1]]
-        if not parts:
+            validation = self._loop.evaluate()
+
+        own = name_metrics(validation.metrics) if validation.weight else {}
+        by_rank = [(metrics, weight) for metrics, weight in self._ranks.gather((own, validation.weight)) if weight]
+        if not by_rank:
             raise UsageError("The script's validation data has no batch; check the data, and drop_last.")
-        weights = [weight for _, weight in parts]
-        means = {name: float(np.average([own[name] for own, _ in parts], weights=weights)) for name in parts[0][0]}
-        return Reply(figures=means, examples=min(examples, sum(weights)), has_run_copy=bool(copies))
+
+        weights = [weight for _, weight in by_rank]
+        means = {}
+        for name in by_rank[0][0]:
+            means[name] = float(np.average([metrics[name] for metrics, _ in by_rank], weights=weights))
+        return Reply(figures=means, examples=min(validation.examples, sum(weights)), has_run_copy=bool(copies))
 
     def _save(self, request: Request) -> Reply:
         if self._ranks.is_first:
@@ -291,15 +352,20 @@ def _identify_weights(module: nn.Module) -> set[int]:
 
 
 def name_metrics(metrics: Mapping[str, Any]) -> dict[str, float]:
-    """Return an evaluation's single numbers, by their own and by plain names. **Raises** UsageError without a loss.
+    """Return an evaluation's single numbers, by their own and by plain names.
 
-    >>> name_metrics({"val_loss": 0.5, "acc": 0.9, "per_class": [1, 2]})
-    {'val_loss': 0.5, 'acc': 0.9, 'loss': 0.5, 'accuracy': 0.9}
+    Raises:
+        UsageError: None of them is a loss, or the accuracy is above 1.
+
+    Examples:
+        >>> name_metrics({"val_loss": 0.5, "acc": 0.9, "per_class": [1, 2]})
+        {'val_loss': 0.5, 'acc': 0.9, 'loss': 0.5, 'accuracy': 0.9}
     """
     named = {name: float(value) for name, value in metrics.items() if hasattr(value, "real") and not np.ndim(value)}
     for name, value in list(named.items()):
         plain = _AFFIX.sub("", name)
         named.setdefault("accuracy" if _ACCURACY.fullmatch(plain) else plain, value)
+
     if "loss" not in named:
         raise UsageError(
             f"The script's validation gives {', '.join(metrics) or 'no metric'}, but validators need a loss; report "

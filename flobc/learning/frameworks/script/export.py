@@ -54,22 +54,31 @@ class Export:
             (directory / MODEL_FILE).write_bytes(encode_state(state))
 
     def save_folder(self, directory: Path) -> None:
-        """Write the format of the model's library. **Raises** UsageError if that loads as another model."""
+        """Write the format of the model's library.
+
+        Raises:
+            UsageError: The library loads it as another model.
+        """
         if not is_of_transformers(self._module):
             self.save_file(directory)
             if isinstance(self._module, KerasModule):
                 self._save_keras(directory)
             return
+
+        # Before the other ranks return, because a sharded model needs all of them to compute.
         inputs = self._choose_inputs()
         expected = observe(nn.Module(), lambda _: self._run(inputs))
         if self._is_sharded or any(weight.element_size() < 4 for weight in self._module.parameters()):
             expected = replace(expected, tolerance=HALF_TOLERANCE)  # FSDP2 may compute in 16 bits
-        if not (state := self._weights.gather_state()):
+
+        state = self._weights.gather_state()
+        if not state:  # this is not the first rank
             return
         module = self._module
         if self._is_sharded:
             module = self._build_empty()
             module.load_state_dict(state, assign=True)
+
         try:
             saved = save_model(module, directory, self._tokenizer)
             check_folder(saved, lambda loaded: loaded(**move_batch(inputs, next(loaded.parameters()).device)), expected)
@@ -95,12 +104,14 @@ class Export:
         """Return random texts or images, or else the first validation batch."""
         if self._module.main_input_name in ("input_ids", "pixel_values"):
             return build_probe_inputs(self._module)
+
         first: dict[str, Tensor] = {}
 
-        def keep(_: nn.Module, __: Any, named: dict[str, Any]) -> None:
-            first.update({} if first else named)
+        def remember_first(_module: nn.Module, _arguments: Any, inputs: dict[str, Any]) -> None:
+            if not first:
+                first.update(inputs)
 
-        with self._module.register_forward_pre_hook(keep, with_kwargs=True):
+        with self._module.register_forward_pre_hook(remember_first, with_kwargs=True):
             self._evaluate()
         return first
 
@@ -110,10 +121,12 @@ class Export:
         base = module.get_base_model() if has_adapter(module) else module
         sharded = sys.modules["torch.distributed.fsdp"].FSDPModule
         kind = next(each for each in type(base).__mro__ if not issubclass(each, sharded))
+
         with torch.device("meta"):
             empty = kind(copy.deepcopy(base.config))
         if base.can_generate():
             empty.generation_config = base.generation_config
+
         if not has_adapter(module):
             return empty
         return sys.modules["peft"].get_peft_model(empty, copy.deepcopy(module.active_peft_config))

@@ -58,7 +58,8 @@ def federate(
     Returns:
         For Keras, a callback that ``fit`` must get. Otherwise None.
 
-    **Raises** UsageError if an argument is missing or does not apply, or if the weights cannot be exchanged.
+    Raises:
+        UsageError: An argument is missing or does not apply, or the weights cannot be exchanged.
 
     Examples:
         >>> import torch
@@ -72,32 +73,42 @@ def federate(
         ...     loss(model(inputs), labels).backward()
         ...     optimizer.step()
     """
-    arguments = {"optimizer": optimizer, "training": training, "validation": validation}
-    arguments |= {"loss": loss, "evaluate": evaluate, "tokenizer": tokenizer}
+    arguments = {
+        "optimizer": optimizer,
+        "training": training,
+        "validation": validation,
+        "loss": loss,
+        "evaluate": evaluate,
+        "tokenizer": tokenizer,
+    }
     return _join(model, metric, {name: value for name, value in arguments.items() if value is not None})
 
 
 def _join(model: Any, metric: ChainMetric | None, given: dict[str, Any]) -> Any:
-    kinds = (
-        loop for (module, name), loop in _LOOPS.items() if isinstance(model, getattr(sys.modules.get(module), name, ()))
-    )
-    kind = next(kinds, None)
-    if kind is None:
-        raise UsageError(f"flobc.federate got a {type(model).__name__}; give it a model or a Trainer.")
-    if FOLDER_VARIABLE not in os.environ:
-        return sys.modules["keras"].callbacks.Callback() if kind == "keras_loop" else None
-    join = import_module(f"{__package__}.{kind}").join
+    loop = _choose_loop(model)
+    if FOLDER_VARIABLE not in os.environ:  # FLoBC has not started this script
+        return sys.modules["keras"].callbacks.Callback() if loop == "keras_loop" else None
+
+    join = import_module(f"{__package__}.{loop}").join
     exchange = _open_exchange()
-    exchange.metric = metric
-    if kind in ("transformers_loop", "lightning_loop"):
-        if model in exchange.trainers:  # a second callback would count each step twice
-            return None
-        exchange.trainers.add(model)
+    exchange.choose_metric(metric)
+    is_trainer = loop in ("transformers_loop", "lightning_loop")
+    if is_trainer and not exchange.add_trainer(model):  # a second callback would count each step twice
+        return None
+
     try:
         inspect.signature(join).bind(exchange, model, **given)
     except TypeError as error:
         raise UsageError(f"flobc.federate for a {type(model).__name__}: {error}; see `flobc docs scripts`.") from None
     return join(exchange, model, **given)
+
+
+def _choose_loop(model: Any) -> str:
+    """Return the name of the module for this model's library. A library that is not imported cannot be the model's."""
+    for (library, class_name), loop in _LOOPS.items():
+        if isinstance(model, getattr(sys.modules.get(library), class_name, ())):
+            return loop
+    raise UsageError(f"flobc.federate got a {type(model).__name__}; give it a model or a Trainer.")
 
 
 @cache

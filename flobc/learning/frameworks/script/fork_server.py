@@ -59,11 +59,11 @@ class ForkServer:
     """A server that imports torch with this ``environment``. It ends with ``close``, this object or this process."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        self._connection, its = socket.socketpair()
-        with its:
+        self._connection, server_end = socket.socketpair()
+        with server_end:
             process = subprocess.Popen(
                 [sys.executable, "-P", "-m", __name__],
-                stdin=its.fileno(),
+                stdin=server_end.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,  # if it fails, scripts start without it and show the error
                 # An import that asks for a GPU must not start CUDA, which does not survive a fork.
@@ -74,14 +74,17 @@ class ForkServer:
 
     def start(self, arguments: Sequence[str], directory: Path, environment: Mapping[str, str]) -> Fork | None:
         """Run ``entry`` with this command line. Return None if the server has ended."""
-        output, its_output = os.pipe()
-        ours, its = socket.socketpair()
-        with ours, suppress(OSError, ValueError):
-            with its, os.fdopen(its_output, "wb"):
-                socket.send_fds(self._connection, [b"."], [its_output, its.fileno()])
-            ours.sendall(json.dumps([arguments, str(directory), environment]).encode() + b"\n")
-            answers = ours.makefile()
+        output, script_output = os.pipe()
+        our_end, watcher_end = socket.socketpair()
+        with our_end, suppress(OSError, ValueError):
+            # Our copies are closed at once, so that reading ends when the other side has ended.
+            with watcher_end, os.fdopen(script_output, "wb"):
+                socket.send_fds(self._connection, [b"."], [script_output, watcher_end.fileno()])
+
+            our_end.sendall(json.dumps([arguments, str(directory), environment]).encode() + b"\n")
+            answers = our_end.makefile()
             return Fork(int(answers.readline()), answers, output)
+
         os.close(output)
         return None
 
@@ -107,9 +110,13 @@ def _serve() -> list[int]:
     signal.signal(signal.SIGCHLD, lambda *_: _reap())
     with socket.socket(fileno=os.dup(0)) as connection:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-        while (descriptors := socket.recv_fds(connection, 1, 2)[1]) and os.fork():
+        while True:
+            _, descriptors, _, _ = socket.recv_fds(connection, bufsize=1, maxfds=2)
+            if not descriptors or os.fork() == 0:
+                break
             for each in descriptors:
                 os.close(each)
+
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     return descriptors
 
@@ -122,13 +129,16 @@ def _reap() -> None:
 
 
 def _become_script(output: int, channel: int) -> None:
+    """Fork once more. The parent is the watcher and ends here, and the child runs the script."""
     with socket.socket(fileno=channel) as node, node.makefile() as request:
         sys.argv, directory, environment = json.loads(request.readline())
-        if pid := os.fork():
+        pid = os.fork()
+        if pid:
             with suppress(OSError):  # the node was killed
                 node.sendall(b"%d\n" % pid)
                 node.sendall(b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
             os._exit(0)
+
     os.setsid()
     os.dup2(output, 1)
     os.dup2(output, 2)
@@ -136,6 +146,7 @@ def _become_script(output: int, channel: int) -> None:
     # The server's streams remember that their files could seek, which a pipe cannot.
     sys.stdout = os.fdopen(1, "w", buffering=1, closefd=False)
     sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
+
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)

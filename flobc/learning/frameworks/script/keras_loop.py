@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import keras  # type: ignore[import-untyped]
@@ -11,7 +11,7 @@ import keras  # type: ignore[import-untyped]
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.batches import count_batch, count_examples
 from flobc.learning.frameworks.script.entry import is_python_ours, renew_generators
-from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.frameworks.script.exchange import Exchange, Loop, Validation
 from flobc.learning.frameworks.script.keras_models import KerasModule, list_unseeded
 from flobc.learning.task_api.dataset_seeds import restoring_defaults
 
@@ -20,7 +20,11 @@ _SEED_BITS = 30
 
 
 def join(exchange: Exchange, _model: Any, *, training: Any, validation: Any) -> Any:
-    """Return the callback with which ``fit`` begins the exchange, for the arguments of ``federate``."""
+    """Return the callback with which ``fit`` begins the exchange, for the arguments of ``federate``.
+
+    Raises:
+        UsageError: Keras has another backend, the validation data is an iterator, or the examples cannot be counted.
+    """
     if keras.backend.backend() != "torch":
         raise UsageError("FLoBC needs Keras's torch backend; set KERAS_BACKEND=torch.")
     if isinstance(validation, Iterator):
@@ -65,23 +69,26 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
             raise UsageError("FLoBC counts single steps; compile the model without steps_per_execution.")
         if getattr(self.model.optimizer, "ema_overwrite_frequency", None):
             raise UsageError("With ema_overwrite_frequency, the optimizer would undo the chain's model; leave it out.")
+
         _renew_seeds(self.model)
         self._exchange.begin(
             Loop(
-                KerasModule(self.model),
-                [],
-                self._examples,
-                self._evaluate,
-                self._reset_optimizer,
-                self._get_rate,
-                data=(self._training, self._validation),
+                module=KerasModule(self.model),
+                optimizers=[],
+                examples=self._examples,
+                evaluate=self._evaluate,
+                training_data=self._training,
+                validation_data=self._validation,
                 length=self.params["epochs"] * (self.params["steps"] or 0),
+                reset_optimizer=self._reset_optimizer,
+                get_learning_rate=self._get_rate,
             )
         )
 
     def on_train_end(self, logs: Any = None) -> None:
         self._first_state = None  # the next stage may have another optimizer
         self._exchange.end_loop()
+
         self._last_step = (self.model.optimizer, int(self.model.optimizer.iterations))
         # Keras's optimizers have no hooks, so only a gradient shows a later fit that lacks this callback.
         for weight in self.model.trainable_weights:
@@ -96,15 +103,16 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
 
     def on_train_batch_end(self, batch: int, logs: Any = None) -> None:
         self._batches += 1
-        if self._batches % (getattr(self.model.optimizer, "gradient_accumulation_steps", None) or 1) == 0:
+        batches_per_step = getattr(self.model.optimizer, "gradient_accumulation_steps", None) or 1
+        if self._batches % batches_per_step == 0:
             self._exchange.count_step()
 
-    def _evaluate(self) -> tuple[Mapping[str, Any], int, int]:
+    def _evaluate(self) -> Validation:
         inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(self._validation)
         metrics = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
         self.model.train()  # fit does this only when an epoch begins
         self._validated = self._validated or _count_validation(inputs)
-        return metrics, self._validated, self._validated
+        return Validation(metrics, weight=self._validated, examples=self._validated)
 
     def _reset_optimizer(self) -> None:
         # The counter of steps stays, because the schedule follows it.

@@ -27,20 +27,24 @@ class KerasModule(nn.Module):
         for weight in model.weights:
             name = _TORCH_NAMES.get(weight.name, _UNSTABLE.sub("", weight.name))
             self._add(name, weight.value, is_trained=weight.trainable)
+
         buffers = {buffer: path for layer in list_layers(model) for path, buffer in layer.named_buffers()}
         for buffer, path in buffers.items():  # of torch modules inside the model
             self._add(path.rpartition(".")[2], buffer, is_trained=False)
 
     def _add(self, name: str, tensor: Any, *, is_trained: bool) -> None:
         holder = nn.Module()
-        (holder.register_parameter if is_trained else holder.register_buffer)(name, tensor)
+        if is_trained:
+            holder.register_parameter(name, tensor)
+        else:
+            holder.register_buffer(name, tensor)
         self.weights.append(holder)
 
 
 def list_layers(model: Any) -> list[Any]:
     """Return a model and all its layers. Torch's ``modules`` misses those in lists, and ``layers`` nested ones."""
     layers = [model]
-    for layer in layers:
+    for layer in layers:  # also visits those that it appends
         for value in vars(layer).values():
             parts = value if isinstance(value, list) else [value]
             layers.extend(part for part in parts if is_of_keras(part) and part not in layers)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -11,13 +10,18 @@ from typing import Any
 from flobc.errors import UsageError
 from flobc.learning.frameworks.pytorch.output_comparison import digest_unsaved
 from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation
-from flobc.learning.frameworks.script.exchange import OWN_RANKS, Exchange, Loop
+from flobc.learning.frameworks.script.exchange import OWN_RANKS, Exchange, Loop, Validation
 
 
 def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: Any = None) -> None:
-    """Let ``trainer.fit()`` begin the exchange, with the arguments of ``federate``."""
+    """Let ``trainer.fit()`` begin the exchange, with the arguments of ``federate``.
+
+    Raises:
+        UsageError: The ``Trainer`` would start further ranks itself.
+    """
     if trainer.world_size > 1 and not trainer.strategy.cluster_environment.creates_processes_externally:
         raise UsageError(OWN_RANKS)
+
     is_old = any(kind.__module__.startswith("pytorch_lightning") for kind in type(trainer).__mro__)
     lightning = import_module("pytorch_lightning" if is_old else "lightning.pytorch")
     hooks = _Hooks(exchange, lightning.__name__, training, validation)
@@ -52,12 +56,20 @@ class _Hooks:
         if loader is None:
             raise UsageError("Validators need data to score on; give flobc.federate validation=LOADER.")
         examples = count_examples(trainer.train_dataloader if self._training is None else self._training, "training")
+
         self._step = trainer.global_step
-        evaluate = partial(_validate, import_module(self._package), trainer, loader)
-        self._exchange.varying = {name for name, _ in self._changed}
-        data = (trainer.train_dataloader, loader)
-        length = trainer.estimated_stepping_batches
-        self._exchange.begin(Loop(trainer.model, trainer.optimizers, examples, evaluate, data=data, length=length))
+        self._exchange.begin(
+            Loop(
+                module=trainer.model,
+                optimizers=trainer.optimizers,
+                examples=examples,
+                evaluate=partial(_validate, import_module(self._package), trainer, loader),
+                training_data=trainer.train_dataloader,
+                validation_data=loader,
+                length=trainer.estimated_stepping_batches,
+                varying=frozenset(name for name, _ in self._changed),
+            )
+        )
 
     def end(self, *_: Any) -> None:
         self._exchange.end_loop()
@@ -68,7 +80,7 @@ class _Hooks:
             self._exchange.count_step()
 
 
-def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, Any], int, int]:
+def _validate(lightning: Any, trainer: Any, loader: Any) -> Validation:
     """Run the module's validation on this rank. A ``Trainer`` cannot validate on request while it fits."""
 
     class InPlace(lightning.strategies.SingleDeviceStrategy):  # type: ignore[misc]
@@ -95,11 +107,13 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> tuple[Mapping[str, A
         enable_checkpointing=False,
         enable_progress_bar=False,
     )
+
     data = _without_setup(trainer.datamodule or lightning.LightningDataModule())
     data.val_dataloader = lambda: loader
     results = validator.validate(_without_setup(trainer.lightning_module), datamodule=data, verbose=False)
-    examples = count_validation(loader, sum(sizes))
-    return {name: value for result in results for name, value in result.items()}, sum(sizes), examples
+
+    metrics = {name: value for result in results for name, value in result.items()}
+    return Validation(metrics, weight=sum(sizes), examples=count_validation(loader, sum(sizes)))
 
 
 def _without_setup(hooks: Any) -> Any:

@@ -37,7 +37,7 @@ class Message(BaseModel):
 
 
 class Description(Message):
-    """What a script says first. ``VECTOR`` then holds its own first model.
+    """A script's first message. ``VECTOR`` then holds its own first model.
 
     Attributes:
         tensors: Those of ``ModelInfo``.
@@ -80,8 +80,11 @@ class Request(Message):
 class Reply(Message):
     """The end of a request.
 
-    An evaluation has ``figures``, with ``loss``, and the number of its ``examples``. A training has the mean
-    ``learning_rate`` of its steps. ``has_run_copy`` says whether an evaluation has called a copy of the model.
+    Attributes:
+        learning_rate: After a training: the mean rate of its steps.
+        has_run_copy: After an evaluation: whether it has called a copy of the model.
+        figures: After an evaluation: its metrics by name, with ``loss``.
+        examples: After an evaluation: the number of its examples.
     """
 
     learning_rate: float = 0
@@ -95,14 +98,16 @@ M = TypeVar("M", bound=Message)
 
 def receive(kind: type[M], folder: Path) -> M | None:
     """Return and remove the message of this kind, or return None if there is none."""
+    path = folder / kind.__name__
     # A listing, because a network file system remembers for some time that a name was missing.
-    if (path := folder / kind.__name__) not in folder.iterdir():
+    if path not in folder.iterdir():
         return None
+
     message = kind.model_validate_json(path.read_bytes())
     path.unlink()
     return message
 
 
 def choose_pause_s(waited_s: float) -> float:
-    """Return the time until the next look for a message. Polling adds a twentieth to a wait, and at most 0.1 s."""
+    """Return the time until the next poll for a message. Polling adds a twentieth to a wait, and at most 0.1 s."""
     return min(0.1, 0.001 + waited_s / 20)

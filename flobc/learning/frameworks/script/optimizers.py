@@ -29,12 +29,17 @@ class Stages:
         self._taking_turns: WeakSet[Any] = WeakSet()
 
     def note_step(self, optimizer: Any) -> bool:
-        """Return whether this step counts. **Raises** UsageError if the round would never end."""
+        """Return whether this step counts.
+
+        Raises:
+            UsageError: So many steps in a row have not counted that the round would never end.
+        """
         if optimizer is self._first:
             self._has_begun = True
             self._taking_turns |= self._seen
         else:
             self._seen.add(optimizer)
+
         is_counted = self._has_begun and optimizer not in self._taking_turns
         self._uncounted = 0 if is_counted else self._uncounted + 1
         if self._uncounted > _MAX_UNCOUNTED:

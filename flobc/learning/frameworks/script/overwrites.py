@@ -15,18 +15,22 @@ _COPY_DISTANCE = 0.5
 """An optimizer's state that is this near to the weights, relative to their norm, is a copy. Moments are near 1."""
 _FEWEST_COMPARED = 16
 """Fewer numbers may be near by chance."""
+_KNOWN_WRAPPERS = ("accelerate", "lightning", "pytorch_lightning")
 
 _loads: WeakKeyDictionary[nn.Module, list[list[bytes]]] = WeakKeyDictionary()
 """Samples of a module's weights around its loads since the last step. Its hooks have no state, so it can be copied."""
 
 
 def unwrap_optimizer(optimizer: Any) -> Any:
-    """Return the optimizer inside those of accelerate and Lightning. **Raises** UsageError for other wrappers."""
+    """Return the optimizer inside those of accelerate and Lightning.
+
+    Raises:
+        UsageError: It has a wrapper of another library.
+    """
     if not hasattr(optimizer, "optimizer"):
         return optimizer
-    if not any(
-        kind.__module__.startswith(("accelerate", "lightning", "pytorch_lightning")) for kind in type(optimizer).__mro__
-    ):
+
+    if not any(kind.__module__.startswith(_KNOWN_WRAPPERS) for kind in type(optimizer).__mro__):
         raise UsageError(
             f"{type(optimizer).__name__} wraps an optimizer, and may keep its own copy of the weights; if it does not, "
             "give flobc.federate the optimizer inside it."
@@ -35,7 +39,7 @@ def unwrap_optimizer(optimizer: Any) -> Any:
 
 
 def watch_loads(module: nn.Module) -> None:
-    """Prepare ``validate_no_load``."""
+    """Sample the module's weights before and after each ``load_state_dict``, for :func:`validate_no_load`."""
     module.register_load_state_dict_pre_hook(_note_load)  # type: ignore[no-untyped-call]
     module.register_load_state_dict_post_hook(_note_load)  # type: ignore[no-untyped-call]
     _loads[module] = []
@@ -47,21 +51,33 @@ def _note_load(module: nn.Module, *_: Any) -> None:
 
 
 def validate_no_load(module: nn.Module) -> None:
-    """Refuse other weights that were loaded since the last call, unless the loop put its own back afterwards."""
-    samples, _loads[module] = _loads.get(module, []), []
+    """Check that the module still has its weights after the loads since the last call.
+
+    Raises:
+        UsageError: The script has loaded other weights, and has not put its own back afterwards.
+    """
+    samples = _loads.get(module, [])
+    _loads[module] = []
     if samples and samples[0] != samples[-1]:
         raise UsageError("The script loads other weights over the chain's model; load them before flobc.federate.")
 
 
 def validate_no_copy(optimizer: Any) -> None:
-    """Refuse an optimizer with its own copy of the weights, from which its next step would undo the chain's."""
-    weights = sorted((each for each in optimizer.state if isinstance(each, Tensor)), key=lambda each: -each.numel())
-    for weight in weights[:1]:
-        values = view_as_floats(gather(weight)).float()
-        for name, state in optimizer.state[weight].items():
-            is_alike = isinstance(state, Tensor) and state.shape == weight.shape and weight.numel() >= _FEWEST_COMPARED
-            if is_alike and (view_as_floats(gather(state)) - values).norm() < _COPY_DISTANCE * values.norm():
-                raise UsageError(
-                    f"{type(optimizer).__name__} keeps its own copy of the weights ({name}), which the chain's "
-                    "model cannot replace; use another optimizer."
-                )
+    """Compare an optimizer's state for its largest weight with that weight.
+
+    Raises:
+        UsageError: The state has a copy of the weight, from which the next step would undo the chain's model.
+    """
+    weights = [each for each in optimizer.state if isinstance(each, Tensor)]
+    if not weights:
+        return
+    weight = max(weights, key=lambda each: each.numel())
+    values = view_as_floats(gather(weight)).float()
+
+    for name, state in optimizer.state[weight].items():
+        is_alike = isinstance(state, Tensor) and state.shape == weight.shape and weight.numel() >= _FEWEST_COMPARED
+        if is_alike and (view_as_floats(gather(state)) - values).norm() < _COPY_DISTANCE * values.norm():
+            raise UsageError(
+                f"{type(optimizer).__name__} keeps its own copy of the weights ({name}), which the chain's "
+                "model cannot replace; use another optimizer."
+            )

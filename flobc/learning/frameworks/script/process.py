@@ -67,17 +67,32 @@ class _Output:
     def forward(self, output: IO[str], name: str) -> None:
         with output:
             while read := output.readline(_LONGEST_LINE):
-                if line := read.rstrip():
+                line = read.rstrip()
+                if line:
                     self.lines.append(line)
                     self.newest_s = time.monotonic()
                     logger.info("%s: %s", name, line)
 
 
 class ScriptProcess:
-    """One run of a script, with all its ranks. It ends with this object or this process.
+    """One run of a script, with all its ranks. It ends with ``close``, with this object or with this process.
 
-    ``name`` is for messages. The script's output becomes records of the log. While an answer is overdue, ``delay``
-    has a sentence about it. A ``server`` that runs takes the launcher's place. **Raises** UsageError.
+    The script's output becomes records of the log.
+
+    Args:
+        name: What messages call this run.
+        launcher: The command that runs a Python file, such as the interpreter or torchrun with its options.
+        script: The script's path and its arguments.
+        environment: All variables of the new process.
+        seeding: How the default generators are seeded before the script runs.
+        server: If it runs, it forks the script, and the launcher is not used.
+
+    Attributes:
+        folder: The private folder through which node and script talk.
+        delay: While an answer is overdue, a sentence about that. Otherwise it is empty.
+
+    Raises:
+        UsageError: The launcher cannot be started.
     """
 
     def __init__(
@@ -94,10 +109,13 @@ class ScriptProcess:
         self._patience_s = _SILENT_S
         self._slowest_s: dict[str, float] = {}
         self.delay = ""
-        self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
         self._output = _Output()
+
+        # The script waits for this lock, and ends when it gets it.
+        self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
         lock = (self.folder / LOCK).open("wb")
         fcntl.lockf(lock, fcntl.LOCK_EX)  # unlike flock, a fork of this process does not inherit it
+
         arguments = [entry.__file__, str(self.folder), seeding, *script]
         directory = _choose_directory(self.folder)
         fork = None if server is None else server.start(arguments, directory, environment)
@@ -119,31 +137,49 @@ class ScriptProcess:
             raise UsageError(
                 f"The launcher {launcher[0]} cannot be started ({error.strerror}); correct FLOBC_LAUNCHER."
             ) from error
+
         self._reader = threading.Thread(target=self._output.forward, args=(self._launcher.stdout, name), daemon=True)
         self._reader.start()
         self.close = weakref.finalize(self, _stop, os.getpid(), self._launcher, lock, self.folder)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether ``close`` has not been called yet, by the node or after the script's end was noticed."""
+        return self.close.alive
+
     def ask(self, request: Request, vector: Vector) -> Reply:
-        """Hand a model of shape (D,) to the script, and wait for its reply. **Raises** like ``wait_for``."""
+        """Hand a request and its model, of shape (D,), to the script, and wait for its reply.
+
+        Raises:
+            DataError: The script has ended, as for :meth:`wait_for`.
+        """
         vector.tofile(self.folder / VECTOR)
         request.send(self.folder)
+
         slowest_s = self._slowest_s.get(request.action)
-        # The first answer has no limit, because nothing says how long it should take.
-        limit_s = math.inf if slowest_s is None else max(_HUNG_S, _HUNG_FACTOR * slowest_s)
-        limit_s = _HUNG_S if request.action == "finish" else limit_s
+        if request.action == "finish":
+            limit_s = _HUNG_S
+        elif slowest_s is None:  # nothing says how long the first answer should take
+            limit_s = math.inf
+        else:
+            limit_s = max(_HUNG_S, _HUNG_FACTOR * slowest_s)
+
         started_s = time.monotonic()
         reply = self.wait_for(Reply, limit_s)
         self._slowest_s[request.action] = max(slowest_s or 0, time.monotonic() - started_s)
         return reply
 
     def read_vector(self) -> Vector:
-        """Return the model that belongs to the script's last message. **Shapes**: (D,)."""
+        """Return the model that belongs to the script's last message, float32 of shape (D,)."""
         return np.fromfile(self.folder / VECTOR, np.float32)
 
     def wait_for(self, kind: type[M], limit_s: float = math.inf) -> M:
         """Return the next message. A script that prints nothing for ``limit_s`` meanwhile is ended.
 
-        **Raises** LoopFinishedError after a regular end, and ScriptEndedError after any other.
+        Raises:
+            LoopFinishedError: The script has reached its regular end.
+            ScriptEndedError: It has failed or hung, and a new start may help.
+            DataError: It was stopped, or FLoBC has refused what it does.
         """
         started_s = time.monotonic()
         while (code := self._launcher.poll()) is None:
@@ -151,16 +187,20 @@ class ScriptProcess:
                 if (message := receive(kind, self.folder)) is not None:
                     self.delay = ""
                     return message
-            if time.monotonic() - max(started_s, self._output.newest_s) > limit_s:
+
+            silent_s = time.monotonic() - max(started_s, self._output.newest_s)
+            if silent_s > limit_s:
                 raise self._end(lambda _: f"FLoBC ended it, because it hung for {limit_s:.0f} s without any output")
             waited_s = time.monotonic() - started_s
             if waited_s > self._patience_s:
                 self._report_delay(waited_s)
             time.sleep(choose_pause_s(waited_s))
-        if code or not self.close.alive:
+
+        if code or not self.is_open:
             raise self._end(lambda lines: find_cause(lines, code))
         if kind is not Reply:
             raise LoopFinishedError(str(self._end(lambda _: _NO_LOOP)))
+
         self.delay = ""
         self.close()
         raise LoopFinishedError(f"The loop of {self._name} has no steps left.")
@@ -173,18 +213,19 @@ class ScriptProcess:
     def _end(self, explain: Callable[[Sequence[str]], str]) -> DataError:
         """End all ranks, and return an error with the cause that ``explain`` finds in their output."""
         self.delay = ""
-        if not self.close.alive:
+        if not self.is_open:
             return DataError(f"{self._name} was stopped.")
         self.close()
         self._reader.join(_STOP_S)
+
         lines = list(self._output.lines)
         with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="flobc-", suffix=".log", delete=False) as log:
             log.writelines(f"{line}\n" for line in lines)
+
         cause = explain(lines)
         is_refused = any(f"flobc.errors.UsageError: {cause}" in line for line in lines)  # a new start would hide it
-        return (DataError if is_refused else ScriptEndedError)(
-            f"{self._name} has stopped ({cause}); its log is {log.name}."
-        )
+        message = f"{self._name} has stopped ({cause}); its log is {log.name}."
+        return DataError(message) if is_refused else ScriptEndedError(message)
 
 
 def find_cause(lines: Sequence[str], code: int) -> str:
@@ -195,11 +236,15 @@ def find_cause(lines: Sequence[str], code: int) -> str:
     """
     if code < 0:
         return f"it was killed by {signal.Signals(-code).name}"
-    if killed := next(filter(None, map(_SIGNAL.search, lines)), None):
-        return f"a rank was killed by {killed[1]}"
-    errors = [match for line in lines if (match := _ERROR.match(line)) and not _OF_LAUNCHER.search(line)]
+    for line in lines:
+        if killed := _SIGNAL.search(line):
+            return f"a rank was killed by {killed[1]}"
+
+    matches = (_ERROR.match(line) for line in lines if not _OF_LAUNCHER.search(line))
+    errors = [match for match in matches if match]
     if not errors:
-        return f"exit status {code}" + "".join(f", after: {line}" for line in lines[-1:])
+        return f"exit status {code}, after: {lines[-1]}" if lines else f"exit status {code}"
+
     last = [match for match in errors if match["rank"] == errors[0]["rank"]][-1]
     return re.sub(r"^flobc\.errors\.\w+: ", "", last["text"]).rstrip(".")
 
@@ -209,15 +254,19 @@ def _choose_directory(folder: Path) -> Path:
     here = Path.cwd()
     if os.access(here, os.W_OK):
         return here
-    (work := folder / "work").mkdir()
+
+    work = folder / "work"
+    work.mkdir()
     for path in here.iterdir():
         (work / path.name).symlink_to(path)
     return work
 
 
 def _stop(owner: int, launcher: subprocess.Popen[str] | Fork, lock: IO[bytes], folder: Path) -> None:
-    if os.getpid() != owner:
+    """End the launcher and its ranks, first with SIGTERM and then with SIGKILL, and remove the folder."""
+    if os.getpid() != owner:  # a fork has inherited the finalizer
         return
+
     ranks = []
     if launcher.poll() is None:
         with suppress(psutil.Error):
@@ -225,11 +274,13 @@ def _stop(owner: int, launcher: subprocess.Popen[str] | Fork, lock: IO[bytes], f
         launcher.terminate()
         with suppress(subprocess.TimeoutExpired):
             launcher.wait(_STOP_S)
+
     with suppress(OSError):
         os.killpg(launcher.pid, signal.SIGKILL)
     for rank in ranks:
         with suppress(psutil.Error):
             rank.kill()
     launcher.wait()
+
     lock.close()
     shutil.rmtree(folder, ignore_errors=True)

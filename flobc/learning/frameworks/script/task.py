@@ -74,9 +74,21 @@ _ONE_RANK = {"RANK": "0", "LOCAL_RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "
 
 @dataclass(eq=False)
 class _Node:
-    """A trainer or validator. ``problem`` says why its script stopped, until it answers again.
+    """A trainer or validator, and its run of the script.
 
-    ``steps`` counts those of its newest process. ``rate`` has its last trained round, and the learning rate in it.
+    Attributes:
+        role: ``trainer`` or ``validator``.
+        index: The number of its shard, which the script gets as ``{index}``.
+        lock: Held while a thread uses the script.
+        process: Its newest process, which may have ended.
+        description: The first message of that process, once it was accepted.
+        examples: The number of training examples that the script states.
+        newest_round: The newest round in which it was asked to train.
+        steps: How many steps its newest process has taken.
+        rate: Its last trained round, and the learning rate in it.
+        is_finished: Whether the script has no steps left, and must not start again.
+        problem: Why the script stopped, until it answers again.
+        evaluated: The digest of the last evaluated model, and the reply.
     """
 
     role: str
@@ -94,7 +106,15 @@ class _Node:
 
 
 class ScriptTask:
-    """A script that calls ``flobc.federate``, with its arguments (`flobc docs scripts`). **Raises** UsageError."""
+    """A script that calls ``flobc.federate`` (`flobc docs scripts`).
+
+    Args:
+        script: The script's file.
+        arguments: Its command line, which may contain ``{data}``, ``{index}``, ``{count}``, ``{role}`` and ``{seed}``.
+
+    Raises:
+        UsageError: The file is missing, or its code does not call ``federate``.
+    """
 
     default_settings = TrainSettings(OWN_OPTIMIZER, steps=_STEPS)
     has_own_loop = True
@@ -109,21 +129,28 @@ class ScriptTask:
         self._code = b"\n".join(collect(self._script.parent, [self._script]).read_files().values())
         if not re.search(rb"\bfederate\b", self._code):  # it would train to its end before FLoBC noticed
             raise UsageError(f"{script} does not call flobc.federate; add this before its loop (`flobc docs scripts`).")
+
+        # How scripts are started.
         self._launcher = os.environ.get("FLOBC_LAUNCHER", "")
         self._source = DataSource()
         self._server: ForkServer | None = None
         self._server_lock = threading.Lock()
         self._needs_ranks = False
+
+        # Which nodes this process runs. The script of its own node describes and exports the model.
         self._count = 1
         self._has_all_nodes = False
         self._is_one_node = False
-        self._info: ModelInfo | None = None
-        self._nodes: dict[tuple[str, int], _Node] = {}
-        self._loop_steps: dict[int, float] = {}
         self._own = ("validator", 0)
+        self._nodes: dict[tuple[str, int], _Node] = {}
+
+        # What the scripts have shown.
         self._description: Description | None = None
         self._first: Vector | None = None
         self._by_parameter: tuple[Description, Vector] | None = None
+        self._info: ModelInfo | None = None
+        self._loop_steps: dict[int, float] = {}  # by shard: the steps after which its loop has ended
+
         self._warn_once = cache(partial(logger.warning, "%s"))
         self._have_rates_differed = False
 
@@ -140,9 +167,12 @@ class ScriptTask:
     @property
     def notes(self) -> Sequence[str]:
         """What the metrics mean, and a warning if the trainers cannot have different data."""
-        notes = ["a script has no separate test set, so the test metrics come from all sites' validation data"]
-        notes.append("a validator takes only a few of the script's steps for each model (--validation-examples)")
-        notes.append("an export has the trained weights, and lacks any moving average (EMA) that the script keeps")
+        notes = [
+            "a script has no separate test set, so the test metrics come from all sites' validation data",
+            "a validator takes only a few of the script's steps for each model (--validation-examples)",
+            "an export has the trained weights, and lacks any moving average (EMA) that the script keeps",
+        ]
+
         knows_index = "{index}" in f"{self._launcher} {self._arguments}" or b"FLOBC_SCRIPT_INDEX" in self._code
         if self._count > 1 and not knows_index:
             notes.append(
@@ -163,10 +193,12 @@ class ScriptTask:
         self.stop_processes()
         self._source = source
         self._count = partitions
-        self._description = self._by_parameter = self._info = None
-        numbers = range(partitions)
-        train, validation = (Examples(np.array([(role, n) for n in numbers]), np.array(numbers)) for role in (0, 1))
-        return Splits(train, validation, validation)
+        self._description = None
+        self._by_parameter = None
+        self._info = None
+
+        validation = _build_examples("validator", partitions)
+        return Splits(_build_examples("trainer", partitions), validation, validation)
 
     def assign_node(self, role: str, index: int, launcher: str) -> None:
         """Let the script of this node describe the model too, so that the process starts no other."""
@@ -181,8 +213,9 @@ class ScriptTask:
     def list_stopped(self) -> Sequence[str]:
         """Return why scripts have stopped, and which are overdue, as long as they have not answered again."""
         nodes = list(self._nodes.values())
+        problems = [node.problem for node in nodes]
         delays = [node.process.delay for node in nodes if node.process is not None]
-        return list(filter(None, [*(node.problem for node in nodes), *delays]))
+        return [sentence for sentence in problems + delays if sentence]
 
     def stop_processes(self) -> None:
         """Stop all scripts, and the server that has started them."""
@@ -192,35 +225,47 @@ class ScriptTask:
             self._server = None
 
     def _stop_scripts(self) -> None:
-        nodes, self._nodes = self._nodes, {}
+        nodes = self._nodes
+        self._nodes = {}  # first, so that a call which still waits for a node does not start it again
         for node in nodes.values():
             if node.process is not None:
                 node.process.close()
 
     def model_info(self) -> ModelInfo:
-        """Return the tensors that the script has when its loop begins. **Raises** DataError if it stops before."""
-        if self._info is None:
-            its = self._describe()
-            files = its.files
-            if self._common.exists():
-                files += ((self._common.name, hashlib.sha256(read_source(self._common)).digest()),)
-            # A node compares only the constants that the chain's maker has listed.
-            moving = () if self._is_one_node else self._find_moving(its)
-            constants = tuple(item for item in its.shared.items() if item[0] not in moving)
-            self._info = ModelInfo(its.tensors, its.embeddings, files=files, constants=constants)
+        """Return the tensors that the script has when its loop begins.
+
+        Raises:
+            DataError: The script stops before that.
+        """
+        if self._info is not None:
+            return self._info
+
+        description = self._describe()
+        files = description.files
+        if self._common.exists():
+            files += ((self._common.name, hashlib.sha256(read_source(self._common)).digest()),)
+
+        # A node compares only the constants that the chain's maker has listed.
+        moving = [] if self._is_one_node else self._find_moving(description)
+        constants = tuple((name, digest) for name, digest in description.shared.items() if name not in moving)
+        self._info = ModelInfo(description.tensors, description.embeddings, files=files, constants=constants)
         return self._info
 
-    def _find_moving(self, its: Description) -> list[str]:
+    def _find_moving(self, description: Description) -> list[str]:
         """Return the buffers that a step changes, such as a codebook. The chain's values may replace a site's own."""
-        places = {each.name: slice(*ends) for each, *ends in ModelInfo(its.tensors).layout if each.name in its.shared}
+        layout = ModelInfo(description.tensors).layout
+        places = {
+            tensor.name: slice(start, stop) for tensor, start, stop in layout if tensor.name in description.shared
+        }
         if not places:
             return []
+
         first = self._read_first()
-        trained = self._train_reference(self._get_node(*self._own), first, 1)
+        trained = self._train_reference(self._get_own_node(), first, steps=1)
         return [name for name, place in places.items() if not np.array_equal(first[place], trained[place])]
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return the weights with which the script begins its loop. **Shapes**: (D,).
+        """Return the weights with which the script begins its loop, float32 of shape (D,).
 
         Unless this process has all nodes, sites with other data must be able to compute the same weights.
         """
@@ -243,22 +288,36 @@ class ScriptTask:
         return self._by_parameter
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
-        """Try the export, the validation and the split of the data. Warn of random constants. **Raises** UsageError."""
+        """Try the export, the validation and the split of the data. Warn of random constants.
+
+        Raises:
+            UsageError: One of the three would give wrong results.
+        """
         first = self._read_first()
         with tempfile.TemporaryDirectory() as folder:
             self.save_folder(move_weights(first, self._describe()), model, Path(folder))
-        validate_evaluation(self.name, self._describe(), first, partial(self._evaluate, self._get_node(*self._own)))
-        ours = self._describe().constants
-        if ours and (names := _list_differences(ours, self._seed_by_parameter()[0].constants)):
+
+        validate_evaluation(self.name, self._describe(), first, partial(self._evaluate, self._get_own_node()))
+        self._warn_of_random_constants()
+        self._compare_roles()
+
+    def _warn_of_random_constants(self) -> None:
+        constants = self._describe().constants
+        if not constants:
+            return
+
+        with_other_seed, _ = self._seed_by_parameter()
+        names = _list_differences(constants, with_other_seed.constants)
+        if names:
             logger.warning(
                 "An export of %s will be incomplete, and sites may compute with different models, because these are "
                 "random: %s. Keep them in the state dict with register_buffer.",
-                *(self.name, ", ".join(names[:4])),
+                self.name,
+                ", ".join(names[:4]),
             )
-        self._compare_roles()
 
     def _compare_roles(self) -> None:
-        """Start the trainer and the validator of each site that this process has. **Raises** UsageError."""
+        """Start the trainer and the validator of each site that this process has, and compare their splits."""
         if self._has_all_nodes:
             nodes = [self._get_node(role, index) for index in range(self._count) for role in _ROLES]
             with ThreadPoolExecutor(available_cores()) as pool:
@@ -269,6 +328,7 @@ class ScriptTask:
             nodes = [self._get_node(role, index) for role in _ROLES]
             described = [self._describe() if node.role == own else self._describe_node(node) for node in nodes]
             self._stop_scripts()
+
         for node, trainer, validator in zip(nodes[::2], described[::2], described[1::2], strict=True):
             name = f"{self.name} at site {node.index}"
             validate_split(name, trainer, validator)
@@ -282,31 +342,50 @@ class ScriptTask:
         return node.description
 
     def get_chain_metric(self) -> ChainMetric | None:
-        """Return the metric that the script names, or else the accuracy if it has one. **Raises** UsageError."""
+        """Return the metric that the script names, or else the accuracy if it has one.
+
+        Raises:
+            UsageError: The script does not measure the metric that it names.
+        """
         metric = self._describe().metric
-        metrics = self._evaluate(self._get_node(*self._own), self._read_first()).figures
+        metrics = self._evaluate(self._get_own_node(), self._read_first()).figures
         if metric is not None and metric.name not in metrics:
             raise UsageError(f"{self.name} names the metric {metric.name}, but measures only {', '.join(metrics)}.")
         return metric or (ACCURACY if ACCURACY.name in metrics else None)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Let a node's script take its next steps from ``vector``, of shape (D,).
+        """Let a node's script take its next steps.
 
-        **Raises** DataError, UsageError; NotFoundError if a trainer has no update for this round.
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The example from ``load_partitions`` that stands for the node.
+            settings: The number of ``steps``, and the round. The script decides everything else.
+            seed: Not used, because the script draws its own random numbers.
+
+        Returns:
+            The trained model. Its loss is unknown, and so NaN.
+
+        Raises:
+            NotFoundError: A trainer has no update, because its loop has ended or a newer round has begun.
+            DataError: The script has stopped twice in a row, or a validator's has no steps.
+            UsageError: The settings have no ``steps``, or the script does not fit the chain.
         """
         if settings.steps is None:
             raise UsageError(f"FLoBC does not know the epochs of {self.name}; give the length of a round as --steps.")
+
         node = self._find_node(examples)
         if node.role == "validator":
             with node.lock:
                 return TrainResult(self._train_reference(node, vector, settings.steps), node.examples, math.nan)
+
         if not node.newest_round and settings.round > settings.first_round:
             logger.warning(
                 "%s begins in round %d, with a new optimizer and schedule unless it resumes from its own checkpoint.",
                 self._name_node(node),
                 settings.round,
             )
-        node.newest_round = settings.round
+
+        node.newest_round = settings.round  # before the lock, so that a call which still waits for it sees this round
         with node.lock:
             # A round that has ended meanwhile would only use up the script's schedule.
             if not node.is_finished and settings.round >= node.newest_round:
@@ -323,10 +402,12 @@ class ScriptTask:
         self._compare_rates(number)
         if np.isfinite(trained).all():
             return trained
+
         logger.warning(
             "In round %d, a step of %s gave weights that are not finite (NaN or infinity). It repeats the round with "
             "its next batches and a reset optimizer; check its data for missing values, and its learning rate.",
-            *(number, self._name_node(node)),
+            number,
+            self._name_node(node),
         )
         return self._take_steps(node, Request(action="recover", steps=steps), vector)[0]
 
@@ -334,11 +415,12 @@ class ScriptTask:
         """Train in a validator's script. It needs only batches, so it starts again when it has none left."""
         if node.process is not None and node.steps + steps > self._loop_steps.get(node.index, math.inf):
             node.process.close()  # before it reaches the code after the loop, which has run at this site
+
         while not node.is_finished:
             try:
                 return self._take_steps(node, Request(action="reference", steps=steps), vector)[0]
             except LoopFinishedError:
-                node.is_finished = not node.steps
+                node.is_finished = not node.steps  # another start would end in the same way
                 self._loop_steps[node.index] = node.steps
         raise DataError(
             f"{self._name_node(node)} ends before it has taken {steps} steps; let it resume from no checkpoint."
@@ -355,21 +437,27 @@ class ScriptTask:
                 f"The loop of {self._name_node(node)} ended before the federated optimizer had taken the round's "
                 f"{settings.steps} steps; give it more epochs, remove its old checkpoint, or lower --steps."
             )
+
         node.is_finished = True
         self._loop_steps[node.index] = node.steps or math.inf  # without steps, it has resumed at its end
         node.problem = ""
         logger.warning(
             "%s has finished its loop, so it sends no update from round %d on, and its site only validates. If other "
             "sites continue, the model may forget its data; %s.",
-            *(self._name_node(node), settings.round, SAME_CLOCK),
+            self._name_node(node),
+            settings.round,
+            SAME_CLOCK,
         )
 
     def _compare_rates(self, number: int) -> None:
-        rates = {
-            each.index: each.rate[1] for each in list(self._nodes.values()) if each.rate and each.rate[0] == number
-        }
+        """Log the learning rates in the round ``number``, and warn once if the sites' schedules have drifted apart."""
+        rates = {}
+        for node in list(self._nodes.values()):
+            if node.rate is not None and node.rate[0] == number:
+                rates[node.index] = node.rate[1]
         listed = ", ".join(f"{rate:.3g} at trainer {index}" for index, rate in sorted(rates.items()))
         logger.info("learning rate in round %d: %s", number, listed)
+
         if max(rates.values()) > _RATE_FACTOR * min(rates.values()) and not self._have_rates_differed:
             self._have_rates_differed = True
             logger.warning("The sites' learning rates differ in round %d (%s); %s.", number, listed, SAME_CLOCK)
@@ -382,8 +470,9 @@ class ScriptTask:
         """Give the last model, of shape (D,), to the trainers. A script without further steps runs to its end."""
         for node in list(self._nodes.values()):
             with node.lock:
-                if node.role != "trainer" or node.process is None or not node.process.close.alive:
+                if node.role != "trainer" or node.process is None or not node.process.is_open:
                     continue
+
                 try:
                     node.process.ask(Request(action="finish"), vector)
                 except LoopFinishedError:
@@ -393,7 +482,11 @@ class ScriptTask:
                 node.process.close()
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
-        """Score ``vector``, of shape (D,), on a script's validation data. **Raises** DataError."""
+        """Score ``vector``, of shape (D,), on the validation data of the scripts for which ``examples`` stand.
+
+        Raises:
+            DataError: A script has stopped twice in a row.
+        """
         return self.evaluate_with_metric(vector, examples, ACCURACY.name)[0]
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
@@ -401,16 +494,21 @@ class ScriptTask:
         # Never in a trainer's script, whose callbacks would notice it.
         indices = (self._find_node(examples[row : row + 1]).index for row in range(len(examples)))
         replies = [self._evaluate(self._get_node("validator", index), vector) for index in indices]
+
         counts = [reply.examples for reply in replies]
         table = [[reply.figures.get(each, math.nan) for each in ("loss", ACCURACY.name, name)] for reply in replies]
         loss, accuracy, metric = np.average(table, axis=0, weights=counts).tolist()
         return Evaluation(loss, accuracy, sum(counts)), metric
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
-        """Return the loss and the chain's metric of ``vector``, of shape (D,)."""
+        """Return the loss of ``vector``, of shape (D,), and the chain's metric if the script measures it."""
         name = (self._describe().metric or ACCURACY).name
         evaluation, metric = self.evaluate_with_metric(vector, examples, name)
-        return {"loss": evaluation.loss} | ({} if math.isnan(metric) else {name: metric})
+
+        results = {"loss": evaluation.loss}
+        if not math.isnan(metric):
+            results[name] = metric
+        return results
 
     def count_training(self) -> int:
         """Return the number of training examples that the script of this process's own site states."""
@@ -428,23 +526,34 @@ class ScriptTask:
             return (folder / MODEL_FILE).read_bytes()
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write the model in the format of its library."""
+        """Write the model in the format of its library, with the script's common values.
+
+        Raises:
+            UsageError: The script's model has other tensors or files than the chain's.
+        """
+        gaps = [_NO_AVERAGE]
         with self._saving(Request(action="save_folder"), vector, model) as folder:
             shutil.copytree(folder, directory, dirs_exist_ok=True)
-            gaps = [_NO_AVERAGE, _NO_FORMAT] if list(folder.iterdir()) == [folder / MODEL_FILE] else [_NO_AVERAGE]
+            if list(folder.iterdir()) == [folder / MODEL_FILE]:
+                gaps.append(_NO_FORMAT)
+
         with (directory / "README.md").open("a", encoding="utf-8") as card:  # the model card continues this file
             print("\n## What this export lacks", *gaps, sep="\n\n", file=card)
         if self._common.exists():
             (directory / self._common.name).write_bytes(read_source(self._common))
-        if (name := find_other_file(directory, model)) is not None:
-            raise UsageError(describe_other_file(name))
+
+        other = find_other_file(directory, model)
+        if other is not None:
+            raise UsageError(describe_other_file(other))
 
     @contextmanager
     def _saving(self, request: Request, vector: Vector, model: ModelSpec) -> Iterator[Path]:
         ours = build_model_spec(self.model_info(), model.chunk_size)
-        if name := _find_difference(list_without_constants(ours), list_without_constants(model)):
+        name = _find_difference(list_without_constants(ours), list_without_constants(model))
+        if name:
             raise UsageError(f"The tensor {name} of {self.name} differs from the chain's; use the chain's model.")
-        with self._asking(self._get_node(*self._own), request, vector) as (process, _):
+
+        with self._asking(self._get_own_node(), request, vector) as (process, _):
             try:
                 yield process.folder / EXPORT
             finally:
@@ -459,34 +568,40 @@ class ScriptTask:
             return node.evaluated[1]
 
     def _describe(self) -> Description:
-        its = self._description or self._describe_node(self._get_node(*self._own))
-        if its.missing.list_names() and not self._is_one_node:
-            self._write_common(its)
-            its = self._describe_node(self._get_node(*self._own))
-        self._require_common(its)
-        return its
+        """Return the first script's description of its model. If it lacks common values, compute these first."""
+        description = self._description or self._describe_node(self._get_own_node())
+        if description.missing.list_names() and not self._is_one_node:
+            self._write_common(description)
+            description = self._describe_node(self._get_own_node())
+        self._require_common(description)
+        return description
 
     def _write_common(self, own: Description) -> None:
         """Pool the classes and statistics of all sites that this process has. All scripts must then start again."""
         self._stop_scripts()
         self._description = None
+
         summaries = [own.missing]
         for index in range(1, self._count):
-            process, its = self._start(_Node("validator", index), "common")
+            process, description = self._start(_Node("validator", index), "common")
             process.close()
-            summaries.append(its.missing)
+            summaries.append(description.missing)
+
         add_pooled(self._common, summaries)
         logger.warning(
             "%s now has %s, computed from the data here. The file is a part of the script's code and of its exports, "
             "so check it before you share them; delete it to compute it again.",
-            *(self._common, ", ".join(own.missing.list_names())),
+            self._common,
+            ", ".join(own.missing.list_names()),
         )
 
-    def _require_common(self, its: Description) -> None:
-        if names := its.missing.list_names():
+    def _require_common(self, description: Description) -> None:
+        names = description.missing.list_names()
+        if names:
             raise UsageError(f"{self._common.name} lacks {names[0]}; let {self.name} use the same names at all sites.")
 
     def _find_node(self, examples: Examples) -> _Node:
+        """Return the node for which an example of :func:`_build_examples` stands."""
         row = np.asarray(examples.features).ravel().tolist()
         if len(row) != 2 or row[0] not in (0, 1) or examples.labels.tolist() != row[1:]:
             raise UsageError(
@@ -496,6 +611,9 @@ class ScriptTask:
 
     def _get_node(self, role: str, index: int) -> _Node:
         return self._nodes.setdefault((role, index), _Node(role, index))
+
+    def _get_own_node(self) -> _Node:
+        return self._get_node(*self._own)
 
     def _name_node(self, node: _Node) -> str:
         return f"{self.name} of {node.role} {node.index}"
@@ -513,20 +631,23 @@ class ScriptTask:
                 logger.warning("%s It starts again, with the chain's model.", error)
                 process = self._open(node)
                 reply = process.ask(request, vector)
+
             node.problem = ""
             yield process, reply
 
     def _open(self, node: _Node) -> ScriptProcess:
-        """Return a node's script, and start it if it does not run. **Raises** DataError, UsageError."""
-        if node.process is not None and node.process.close.alive:
+        """Return a node's script, and start it if it does not run. The first script of all defines the model."""
+        if node.process is not None and node.process.is_open:
             return node.process
         if node not in list(self._nodes.values()):  # this call was waiting when the task was closed
             raise DataError(f"{self._name_node(node)} was stopped.")
+
         node.steps = 0
         process, description = self._start(node, "common")
         node.examples = description.examples
         for sentence in description.warnings:
             self._warn_once(sentence)
+
         if self._description is None:
             self._first = process.read_vector()
             self._description = description
@@ -539,84 +660,120 @@ class ScriptTask:
         node.description = description
         return process
 
-    def _compare(self, node: _Node, its: Description, first: Description) -> None:
-        """Check that a node's script has built the model of the first script. **Raises** UsageError."""
-        self._require_common(its)
+    def _compare(self, node: _Node, description: Description, first: Description) -> None:
+        """Check that a node's script has built the model of the first script."""
+        self._require_common(description)
+
         # A checkpoint may have changed a script's values since its first start, which was compared.
         agreed = dict(self._info.constants) if self._info and node.description is None else {}
-        if sentence := describe_disagreement(self._name_node(node), its.shared, agreed, is_script=True):
+        if sentence := describe_disagreement(self._name_node(node), description.shared, agreed, is_script=True):
             raise UsageError(sentence)
-        if sentence := describe_other_clock(self.name, its.shared, agreed):
+        if sentence := describe_other_clock(self.name, description.shared, agreed):
             self._warn_once(sentence)
-        if name := _find_difference(its.tensors, first.tensors):
+
+        tensor = _find_difference(description.tensors, first.tensors)
+        if tensor:
             raise UsageError(
-                f"The tensor {name} in {self._name_node(node)} has another shape, type or frozen value than in the "
+                f"The tensor {tensor} in {self._name_node(node)} has another shape, type or frozen value than in the "
                 "chain's model; build it from the same configuration at all sites, and take what depends on the data "
                 "from flobc.common_classes or common_statistics."
             )
-        if names := _list_differences(dict(its.files), dict(first.files)):
+
+        files = _list_differences(dict(description.files), dict(first.files))
+        if files:
             raise UsageError(
-                f"The file {names[0]} of {self._name_node(node)} differs from that of the chain's model; use the same "
+                f"The file {files[0]} of {self._name_node(node)} differs from that of the chain's model; use the same "
                 "tokenizer, chat template and adapter configuration for all data."
             )
-        if names := _list_differences(its.constants, first.constants):
+
+        constants = _list_differences(description.constants, first.constants)
+        if constants:
             self._warn_once(
-                f"The copies of {self.name} have different values in {', '.join(names[:4])}, which no export holds. If "
-                "the outputs depend on them, each site computes another model; take such values from "
+                f"The copies of {self.name} have different values in {', '.join(constants[:4])}, which no export "
+                "holds. If the outputs depend on them, each site computes another model; take such values from "
                 "flobc.common_statistics."
             )
 
     def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:
-        process = node.process = self._launch(node, seeding)
+        """Launch a node's script, and wait until its loop begins."""
+        process = self._launch(node, seeding)
+        node.process = process
         try:
             return process, process.wait_for(Description)
         except ScriptEndedError as error:
             if self._launcher or self._needs_ranks or not _NEEDS_RANKS.search(str(error)):
                 raise
             logger.warning("%s It starts again with RANK=0 and WORLD_SIZE=1; for more, set FLOBC_LAUNCHER.", error)
+
         self._needs_ranks = True
         return self._start(node, seeding)
 
     def _launch(self, node: _Node, seeding: Seeding) -> ScriptProcess:
-        values = {
+        placeholders = {
             "data": str((self._source.directory or Path()).absolute()),
             "index": str(node.index),
             "count": str(self._count),
             "role": node.role,
             "seed": str(self._source.seed % 2**31),  # every library accepts this many bits
         }
-
-        def fill(words: Sequence[str]) -> list[str]:
-            return [_PLACEHOLDER.sub(lambda match: values[match[1]], word) for word in words]
-
         try:
-            launcher = shlex.split(self._launcher)
+            launcher = _fill(shlex.split(self._launcher), placeholders)
         except ValueError as error:
             raise UsageError(f"The launcher {self._launcher!r} is not a command ({error}); correct it.") from error
-        environment = {
-            "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
-            "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator
-            **(_ONE_RANK if self._needs_ranks else {}),
-            # A node's own variables hold passwords, and trackers of experiments upload all variables.
-            **{name: value for name, value in os.environ.items() if not name.startswith("FLOBC_")},
-            **{f"FLOBC_SCRIPT_{name.upper()}": value for name, value in values.items()},
-            **list_device_variables(),
-            "PATH": os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
-            "PYTHONUNBUFFERED": "1",
-        }
-        script = [str(self._script), *fill(self._arguments)]
+        environment = _build_environment(placeholders, needs_ranks=self._needs_ranks)
+
         # A service has only one script. On macOS, system libraries do not survive a fork.
         with self._server_lock:
             if self._server is None and self._has_all_nodes and not launcher and sys.platform == "linux":
                 self._server = ForkServer(environment)
+
         return ScriptProcess(
-            self._name_node(node), fill(launcher) or [sys.executable], script, environment, seeding, server=self._server
+            self._name_node(node),
+            launcher=launcher or [sys.executable],
+            script=[str(self._script), *_fill(self._arguments, placeholders)],
+            environment=environment,
+            seeding=seeding,
+            server=self._server,
         )
+
+
+def _build_examples(role: str, partitions: int) -> Examples:
+    """Return an example for each node of a role. Its features are the role's number and the node's index."""
+    indices = range(partitions)
+    return Examples(np.array([(_ROLES.index(role), index) for index in indices]), np.array(indices))
+
+
+def _fill(words: Sequence[str], placeholders: Mapping[str, str]) -> list[str]:
+    return [_PLACEHOLDER.sub(lambda match: placeholders[match[1]], word) for word in words]
+
+
+def _build_environment(placeholders: Mapping[str, str], *, needs_ranks: bool) -> dict[str, str]:
+    """Return a script's variables. Those of the user replace the defaults."""
+    defaults = {
+        "OMP_NUM_THREADS": "1",  # as under torchrun, because nodes share the cores
+        "PYTHONHASHSEED": "0",  # or a split of set(ids) would differ between a site's trainer and validator
+    }
+    if needs_ranks:
+        defaults |= _ONE_RANK
+
+    # A node's own variables hold passwords, and trackers of experiments upload all variables.
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("FLOBC_")}
+    return {
+        **defaults,
+        **inherited,
+        **{f"FLOBC_SCRIPT_{name.upper()}": value for name, value in placeholders.items()},
+        **list_device_variables(),
+        "PATH": os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
+        "PYTHONUNBUFFERED": "1",
+    }
 
 
 def _find_difference(ours: Sequence[Any], theirs: Sequence[Any]) -> str | None:
     """Return the name of the first tensor in which two models differ."""
-    return next((str((one or other).name) for one, other in zip_longest(ours, theirs) if one != other), None)
+    for one, other in zip_longest(ours, theirs):
+        if one != other:
+            return str((one or other).name)
+    return None
 
 
 def _list_differences(ours: Mapping[str, object], theirs: Mapping[str, object]) -> list[str]:

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.batches import count_batch, count_examples, count_validation, move_batch
-from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.frameworks.script.exchange import Exchange, Loop, Validation
 from flobc.learning.frameworks.script.optimizers import Stages
 from flobc.learning.frameworks.script.overwrites import unwrap_optimizer
 from flobc.learning.frameworks.script.weights import unwrap
@@ -30,7 +30,11 @@ def join(
     evaluate: Callable[[Any], Any] | None = None,
     tokenizer: Any = None,
 ) -> None:
-    """Begin the exchange at once, with the arguments of ``federate``. **Raises** UsageError."""
+    """Begin the exchange at once, with the arguments of ``federate``.
+
+    Raises:
+        UsageError: An argument is of the wrong kind, or both ``loss`` and ``evaluate`` are given.
+    """
     stepping = unwrap_optimizer(optimizer)
     if not isinstance(stepping, torch.optim.Optimizer):
         raise UsageError("flobc.federate needs one torch optimizer; of several, give the one that steps last.")
@@ -40,24 +44,25 @@ def join(
         raise UsageError("A list may hold batches or examples; give flobc.federate training=NUMBER of examples.")
     if loss is not None and evaluate is not None:
         raise UsageError("flobc.federate got both loss and evaluate; give only one.")
+
     # Without DDP, whose forward pass would wait for a rank that has fewer batches.
     measure = evaluate or partial(_measure_batch, unwrap(model), loss)
-    examples = count_examples(training, "training")
     exchange.begin(
         Loop(
-            model,
-            [stepping],
-            examples,
-            partial(_evaluate, measure, validation),
-            stages=Stages(stepping),
-            data=(training, validation),
+            module=model,
+            optimizers=[stepping],
+            examples=count_examples(training, "training"),
+            evaluate=partial(_evaluate, measure, validation),
+            training_data=training,
+            validation_data=validation,
             length=length_hint(training) if hasattr(training, "sampler") else None,
+            stages=Stages(stepping),
             tokenizer=tokenizer,
         )
     )
 
 
-def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, float], int, int]:
+def _evaluate(measure: Callable[[Any], Any], batches: Any) -> Validation:
     sums: dict[str, float] = defaultdict(float)
     seen = 0
     for batch in batches:
@@ -67,20 +72,25 @@ def _evaluate(measure: Callable[[Any], Any], batches: Any) -> tuple[dict[str, fl
         for name, value in metrics.items():
             sums[name] += size * float(value)
         seen += size
+
+    means = {name: total / seen for name, total in sums.items()}
     examples = count_validation(batches, seen) if hasattr(batches, "batch_sampler") else seen
-    return {name: total / seen for name, total in sums.items()}, seen, examples
+    return Validation(means, weight=seen, examples=examples)
 
 
 def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, batch: Any) -> dict[str, Tensor]:
     """Return the loss of a batch, and its accuracy if each example has one class."""
     batch = move_batch(batch, next(model.parameters()).device)
+
     value = None
     labels: Any
     if loss is None and isinstance(batch, Mapping):
-        outputs, labels = model(**batch), batch.get("labels")
+        outputs = model(**batch)
+        labels = batch.get("labels")
         value = outputs.get("loss") if isinstance(outputs, Mapping) else None
     elif loss is not None and isinstance(batch, list) and len(batch) > 1:
-        outputs, labels = model(*batch[:-1]), batch[-1]
+        outputs = model(*batch[:-1])
+        labels = batch[-1]
         value = loss(outputs, labels)
         if getattr(loss, "reduction", None) == "sum":
             value = value / count_batch(batch)
@@ -89,9 +99,11 @@ def _measure_batch(model: nn.Module, loss: Callable[[Any, Any], Tensor] | None, 
             "FLoBC cannot compute the loss of a validation batch. For pairs of inputs and labels, give flobc.federate "
             "loss=FUNCTION; for other batches, evaluate=FUNCTION (`flobc docs scripts`)."
         )
+
     metrics = {"loss": value.mean()}
     scores: Any = outputs.get("logits") if isinstance(outputs, Mapping) else outputs
     is_flat = isinstance(scores, Tensor) and isinstance(labels, Tensor) and (scores.dim(), labels.dim()) == (2, 1)
     if is_flat and scores.shape[1] > 1 and not labels.is_floating_point():
-        metrics["accuracy"] = (scores.argmax(1) == labels.to(scores.device))[labels >= 0].float().mean()
+        is_right = scores.argmax(1) == labels.to(scores.device)
+        metrics["accuracy"] = is_right[labels >= 0].float().mean()
     return metrics

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 from transformers import TrainerCallback, TrainingArguments
 
 from flobc.errors import UsageError
 from flobc.learning.frameworks.script.batches import count_examples
-from flobc.learning.frameworks.script.exchange import Exchange, Loop
+from flobc.learning.frameworks.script.exchange import Exchange, Loop, Validation
 
 _DEFAULT_SEED = (
     f"The script's Trainer has its default seed {TrainingArguments.seed}, so dropout and other noise are known, and "
@@ -20,33 +19,38 @@ _DEFAULT_SEED = (
 def join(
     exchange: Exchange, trainer: Any, *, training: Any = None, validation: Any = None, tokenizer: Any = None
 ) -> None:
-    """Let ``trainer.train()`` begin the exchange, with the arguments of ``federate``. **Raises** UsageError."""
+    """Let ``trainer.train()`` begin the exchange, with the arguments of ``federate``.
+
+    Raises:
+        UsageError: There is no validation data, or the examples cannot be counted.
+    """
     held_out = trainer.eval_dataset if validation is None else validation
     if held_out is None:
         raise UsageError("Validators need data to score on; give the Trainer an eval_dataset.")
+
     examples = count_examples(trainer.train_dataset if training is None else training, "training")
     validated = count_examples(held_out, "validation")
     preprocessor = trainer.processing_class if tokenizer is None else tokenizer
     warnings = (_DEFAULT_SEED,) if trainer.args.seed == TrainingArguments.seed else ()
 
-    def evaluate() -> tuple[Mapping[str, Any], int, int]:
+    def evaluate() -> Validation:
         control = dict(vars(trainer.control))
         # Only validators evaluate. With this filter, the Trainer would leave out the batches that a model fails on.
         trainer.args.logging_nan_inf_filter = False
         metrics = trainer.evaluate(validation)
         vars(trainer.control).update(control)  # a bad candidate is no reason for early stopping
-        return metrics, validated, validated
+        return Validation(metrics, weight=validated, examples=validated)
 
     class FederationCallback(TrainerCallback):
         def on_train_begin(self, *_: Any, **__: Any) -> None:
-            optimizers = [trainer.optimizer]
             exchange.begin(
                 Loop(
-                    trainer.model_wrapped,
-                    optimizers,
-                    examples,
-                    evaluate,
-                    data=(trainer.train_dataset, held_out),
+                    module=trainer.model_wrapped,
+                    optimizers=[trainer.optimizer],
+                    examples=examples,
+                    evaluate=evaluate,
+                    training_data=trainer.train_dataset,
+                    validation_data=held_out,
                     length=trainer.state.max_steps,
                     tokenizer=preprocessor,
                     warnings=warnings,

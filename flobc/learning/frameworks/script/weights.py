@@ -87,24 +87,39 @@ def _assign(tensor: Any, values: Tensor) -> None:
 
 
 class Weights:
-    """The tensors of ``module``, under the names that they have without wrappers. **Raises** UsageError.
+    """The tensors of a script's model, under the names that they have without wrappers.
 
     Parameters with a gradient are trained. No trial step shows which buffers change, so all with finite real values
     are averaged. Other buffers must keep their first values, because the export has these. Only BatchNorm's counter
     may change, which affects no evaluation.
+
+    Args:
+        module: The model, with or without wrappers.
+        ranks: The script's processes. All of them must make the same calls of this object.
+
+    Raises:
+        UsageError: The model has lazy layers, nothing to train, or a wrapper that keeps the weights elsewhere.
     """
 
     def __init__(self, module: nn.Module, ranks: Ranks) -> None:
         self._module = module
         self._ranks = ranks
+
         layers = dict(module.named_modules(remove_duplicate=False))
-        for name in filter(None, (_REFUSED.get(type(layer).__name__) for layer in layers.values())):
-            raise UsageError(f"FLoBC cannot hand weights to {name}; use FSDP2 (fully_shard) or DDP.")
+        for layer in layers.values():
+            refused = _REFUSED.get(type(layer).__name__)
+            if refused:
+                raise UsageError(f"FLoBC cannot hand weights to {refused}; use FSDP2 (fully_shard) or DDP.")
         if any(map(is_lazy, module.parameters())):
             raise UsageError("The model has lazy layers without a size; run it on one batch before flobc.federate.")
-        wrappers = {name: layer for name, layer in layers.items() if _is_wrapper(layer)}
-        self._wrapped = {f"{name}.{next(each.named_children())[0]}".lstrip(".") for name, each in wrappers.items()}
-        self._local: dict[str, Tensor] = {}
+
+        self._wrapped: set[str] = set()  # the path of each wrapper's child, whose last part names leave out
+        for path, layer in layers.items():
+            if _is_wrapper(layer):
+                child, _ = next(layer.named_children())
+                self._wrapped.add(f"{path}.{child}".lstrip("."))
+
+        self._local: dict[str, Tensor] = {}  # the first values of the buffers that are not exchanged
         self.info = self._describe()
         frozen = {each.name for each in self.info.tensors if each.kind == "frozen"} - self._local.keys()
         self._frozen = {name: sample_values(tensor) for name, tensor in self._list().items() if name in frozen}
@@ -120,10 +135,12 @@ class Weights:
             elif id(tensor) in buffers:  # a script that resumes from its checkpoint has counted batches before
                 first = gather(tensor).clone()
                 self._local[name] = first.zero_() if name.endswith(_BATCH_COUNTER) else first
-            if id(tensor) not in tensors:
+
+            if id(tensor) not in tensors:  # a tied tensor is listed once
                 digest = compute_digest(gather(self._local.get(name, tensor))) if kind == "frozen" else b""
                 shape = (*tensor.shape, 2) if tensor.is_complex() else tuple(tensor.shape)
                 tensors[id(tensor)] = TensorInfo(name, shape, str(tensor.dtype).removeprefix("torch."), kind, digest)
+
         if not any(each.kind == "train" for each in tensors.values()):
             raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
         return ModelInfo(tuple(tensors.values()), tuple(map(self._rename, list_embeddings(self._module))))
@@ -139,6 +156,7 @@ class Weights:
         }
 
     def _rename(self, name: str) -> str:
+        """Return a tensor's name without the parts that wrappers have added."""
         parts = name.split(".")
         return ".".join(part for end, part in enumerate(parts, 1) if ".".join(parts[:end]) not in self._wrapped)
 
@@ -152,32 +170,40 @@ class Weights:
         """Give all ranks the vector in the first rank's file."""
         state = self._list()
         for tensor, start, _ in self.info.layout:
-            values = torch.from_numpy(
-                _read(path, tensor, start) if self._ranks.is_first else np.empty(tensor.shape, "f")
-            )
+            array = _read(path, tensor, start) if self._ranks.is_first else np.empty(tensor.shape, np.float32)
+            values = torch.from_numpy(array)
             self._ranks.share_tensor(values)
             _assign(state[tensor.name], values)
 
     def store(self, path: Path, *, is_trained: bool) -> None:
-        """Write the vector to the first rank's file. After a training, this file still has its start.
+        """Write the vector to the first rank's file.
 
-        **Raises** UsageError if a training has changed what the chain would never see.
+        Args:
+            path: That file.
+            is_trained: Whether a training has ended. The file then still holds the model from which it started.
+
+        Raises:
+            UsageError: The training has changed what the chain would never see, or ranks have different weights.
         """
         state = self._list()
-        total = 0.0
-        with path.open("r+b" if is_trained else "wb") if self._ranks.is_first else nullcontext() as file:
+        total = 0.0  # a checksum with which the ranks compare their weights
+        mode = "r+b" if is_trained else "wb"
+        with path.open(mode) if self._ranks.is_first else nullcontext() as file:
             for tensor, start, _ in self.info.layout:
                 values = view_as_floats(gather(state[tensor.name]))
-                total += float(values.abs().sum(dtype=torch.float64)) if tensor.kind == "train" else 0
+                if tensor.kind == "train":
+                    total += float(values.abs().sum(dtype=torch.float64))
                 if file is None:
                     continue
+
                 if is_trained and values.element_size() < 4:  # rounding to 16 bits is not part of what was learnt
                     given = torch.from_numpy(_read(path, tensor, start))
                     values = given + (values.float() - given.to(values.dtype).float())
                 file.write(values.float().contiguous().numpy().data)
+
         if is_trained:
             self._validate_frozen(state)
-            if not np.allclose(self._ranks.gather(total), total, _RANK_TOLERANCE, 0, equal_nan=True):
+            if not np.allclose(self._ranks.gather(total), total, rtol=_RANK_TOLERANCE, atol=0, equal_nan=True):
                 raise UsageError("The ranks have trained different weights; wrap the model with DDP or FSDP2.")
 
     def _validate_frozen(self, state: dict[str, Tensor]) -> None:
@@ -187,6 +213,7 @@ class Weights:
                     f"The loop changes {name}, which was frozen when it began; give it requires_grad=True from "
                     "the start, or keep it outside the model."
                 )
+
         for name, first in self._local.items():
             is_checked = name in state and not name.endswith(_BATCH_COUNTER)
             if is_checked and compute_digest(gather(state[name])) != compute_digest(first):
@@ -200,12 +227,16 @@ class Weights:
         state = self._list()
         for name, first in self._local.items():  # in place, because a library saves the module itself
             _assign(state[name], view_as_floats(first))
+
         whole = {}
         for key, tensor in {id(tensor): tensor for tensor in state.values()}.items():
             values = gather(tensor)
             if self._ranks.is_first:
                 whole[key] = values
-        return {name: whole[id(tensor)] for name, tensor in state.items() if whole}
+
+        if not self._ranks.is_first:
+            return {}
+        return {name: whole[id(tensor)] for name, tensor in state.items()}
 
 
 def _read(path: Path, tensor: TensorInfo, start: int) -> Any:
