@@ -48,11 +48,13 @@ def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
         {json.loads(line)["user"] for line in file.read_text().splitlines()} for file in Path("parties").glob("p*")
     ]
     assert users[0] ^ users[1] == set(range(10))
+
     options = "--rounds 1 --steps 12 --batch-size 4 --learning-rate 0.01 --workers 1 --dir run"
     assert main(f"run parties --model base --tune {tune} {options}".split()) == 0
     assert main(["model", "export", "run", "--out", "out"]) == 0
     assert Path("out/model.safetensors").exists() == tune.startswith("all")
     assert set(verify_model(Path("out")).uncertified) <= {"README.md", "config.json", "generation_config.json"}
+
     Path("new.jsonl").write_text("\n".join(json.dumps({"messages": chat[:1]}) for chat in CHATS))
     if tune.startswith("all"):
         settings = json.loads((file := Path("out/generation_config.json")).read_text())
@@ -60,6 +62,7 @@ def test_parties_tune_a_model_that_answers_and_stops(tune, capsys):
     assert predict(Path("out"), Path("new.jsonl")).values == ["meow", "woof woof"]
     rows = evaluate_export(Path("out"), Path("chats.jsonl"), "site").rows
     assert [(row["examples"], row["accuracy"]) for row in rows] == [(60, 1), (20, 1), (20, 1), (20, 1)]
+
     long = {"messages": build_chat("cat " * 1100, "meow"), "site": "without-answers"}
     Path("long.jsonl").write_text(f"{json.dumps(long)}\n{Path('chats.jsonl').read_text()}")
     assert evaluate_export(Path("out"), Path("long.jsonl"), "site").rows == rows
@@ -69,6 +72,7 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
     """CHAIN-19, CHAIN-38: a forger who also rewrites the manifest is found, and so is a party with another template."""
     assert main(f"run {TASK} --data-dir . --trainers 1 --validators 1 --rounds 1 --steps 2 --dir run".split()) == 0
     assert main(["model", "export", "run", "--out", "out"]) == 0
+
     changes = {
         "adapter_config.json": ('"lora_alpha": 16', '"lora_alpha": 61'),
         "chat_template.jinja": ("m.content", "m.role"),
@@ -77,6 +81,7 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
         "config.json": ("", "{}"),
         "added_tokens.json": ("", '{"cat": 8}'),
     }
+
     for name, change in changes.items():
         forged = shutil.copytree("out", Path(f"forged-{name}"))
         (forged / name).touch()
@@ -87,7 +92,8 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
             verify_model(forged)
 
     genesis = verify_model(Path("out")).genesis
-    elsewhere, other = get_task(TASK), get_task(TASK)
+    elsewhere = get_task(TASK)
+    other = get_task(TASK)
     elsewhere.describe_with(DataSource(shutil.copytree(base, base.parent / "no-data" / "base").parent))
     validate_same_model(elsewhere, genesis)
     (base / "chat_template.jinja").write_text(f"please {TEMPLATE}")
@@ -127,11 +133,13 @@ def test_accumulated_gradients_equal_those_of_one_batch():
     task = get_task(TASK)
     examples = task.load(DataSource()).train
     first = task.initial_vector(0)
+
     whole, parts = (
         task.train(first, examples, TrainSettings(steps=3, batch_size=8, micro_batch_size=size), 1) for size in (0, 3)
     )
     assert np.linalg.norm(parts.vector - whole.vector) < 1e-4 * np.linalg.norm(whole.vector - first)
     assert parts.loss == pytest.approx(whole.loss, rel=1e-5)
+
     module = task.restore_model(whole.vector, build_model_spec(task.model_info(), 64))
     loss = load_batch(examples, "cpu", None).feed(module, feeds_labels=True).loss.item()
     assert (
@@ -215,6 +223,7 @@ def test_chats_that_share_a_pass_keep_their_own_scores(base):
     labels = np.where(mask & (np.arange(100) > np.array([[1], [80], [6], [3]])), tokens, -100)
     chats = Examples({"input_ids": tokens, "attention_mask": mask.astype(int)}, labels)
     vector = task.initial_vector(0)
+
     task.measure(vector, chats)
     for chat in (chats[row : row + 1] for row in range(4)):
         assert task.measure(vector, chat)["loss"] == pytest.approx(task.evaluate(vector, chat).loss, rel=1e-5)
@@ -232,6 +241,7 @@ def test_a_common_beginning_is_computed_once_with_the_same_result(base, tune, dr
     chats = Examples({"input_ids": tokens, "attention_mask": mask.astype(int)}, np.where(mask, tokens, -100))
     task = get_task(f"{TASK}&tune={tune}")
     first = task.initial_vector(0) + np.random.default_rng(0).normal(0, 0.05, task.model_info().size).astype("f4")
+
     rows = set()
 
     def count(layer, arguments, _):
@@ -241,6 +251,7 @@ def test_a_common_beginning_is_computed_once_with_the_same_result(base, tune, dr
     with torch.nn.modules.module.register_module_forward_hook(count):
         result = task.train(first, chats, TrainSettings(learning_rate=1, steps=1, batch_size=3), 0)
     assert rows == {computed}
+
     module = task.restore_model(first, build_model_spec(task.model_info(), 64))
     loss = load_batch(chats, "cpu", None).feed(module, feeds_labels=True).loss
     assert task.measure(first, chats)["loss"] == pytest.approx(loss.item(), rel=1e-5)
@@ -269,6 +280,7 @@ def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path, monk
         users = [max(index, 10) if part == "validation" else index for index in range(30)]
         lines = (json.dumps({"messages": CHATS[at % 2], "user": f"{part} {user}"}) for at, user in enumerate(users))
         (chats / f"{part}.jsonl").write_text("\n".join(lines))
+
     with memory_sites(tmp_path) as sites:
         sites["south"].runner.table = chats
         terms = Terms("relapse", "Answer questions", "patients", sites.now_s + 1000)
@@ -277,9 +289,10 @@ def test_a_sites_check_names_an_overlap_and_the_validators_sample(tmp_path, monk
         assert sites["north"].ask(proposal) == ""
         sites["south"].ask(Approve(sites["north"].get_view().digest))
         check = sites["south"].get_view().check
-    said = " ".join(each.sentence for each in check.findings)
-    assert "30 test examples are also training examples" in said, check
-    assert "a sample of 24" in said
+
+    sentences = " ".join(each.sentence for each in check.findings)
+    assert "30 test examples are also training examples" in sentences, check
+    assert "a sample of 24" in sentences
     sample = sample_evenly(Examples(np.arange(30).clip(10), np.zeros((30, 2))), 24)
     assert checks[-1].validated == len(np.unique(sample.features)) < 20
 

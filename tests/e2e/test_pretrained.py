@@ -49,6 +49,7 @@ def test_texts_become_a_pipeline_in_two_commands(transformers, capfd):
     summary = json.loads(shown.out)
     assert summary["accuracy_by_height"]["0"] < 0.6
     assert summary["test_accuracy"] > 0.9
+
     assert main(["model", "export", "run", "--out", "written"]) == 0
     assert not any(word in shown.err + capfd.readouterr().err for word in ("LOAD REPORT", "Loading weights"))
 
@@ -81,9 +82,11 @@ def test_images_are_learnt_on_a_backbone_of_timm(transformers, size):
     task = "data:images?model=timm/resnet18.a1_in1k"
     assert get_task(task).load(DataSource()).test.features["pixel_values"].shape[2:] == (224, 224)
     result = run(task=task + size, trainers=1, validators=1, workers=1, rounds=2, steps=8, batch_size=6)
+
     assert result.test_accuracy > 0.8
     export_folder(result.open_chain(), Path("out"), task=result.prepared.task)
     assert not verify_model(Path("out")).tensors.absent
+
     predictions = predict(Path("out"), images / "down" / "0.png")
     answer = transformers.pipeline("image-classification", "out")(str(images / "down" / "0.png"))[0]
     assert answer["label"] == predictions.values[0] == "down"
@@ -115,9 +118,11 @@ def test_the_file_and_the_folder_predict_like_the_chain(options):
     assert main(f"run topics.csv {options} --model bert --trainers 2 --rounds 1 --preset fedavg --dir run".split()) == 0
     for out in ("folder", "file.safetensors"):
         assert main(["model", "export", "run", "--out", out]) == 0
+
     from_file = predict(Path("file.safetensors"), Path("topics.csv"))
     shutil.rmtree("bert")
     assert main(["model", "predict", "folder", "topics.csv", "--out", "predicted.csv"]) == 0
+
     rows = list(csv.DictReader(Path("predicted.csv").read_text().splitlines()))
     column = "probability law" if from_file.probabilities else "predicted length"
     expected = from_file.probabilities["law"] if from_file.probabilities else list(map(float, from_file.values))
@@ -154,6 +159,7 @@ def test_every_export_scales_images_to_the_size_of_the_run(transformers, tune):
     image = write_stripes(Path("images"), count=3) / "down" / "0.png"
     options = "--model timm/resnet18.a1_in1k --image-size 40 --trainers 1 --rounds 1 --steps 2 --preset fedavg"
     assert main(f"run images {options} --tune {tune} --validators 1 --dir run".split()) == 0
+
     for out in ("folder", "file.safetensors"):
         assert main(["model", "export", "run", "--out", out]) == 0
     classifier = transformers.pipeline("image-classification", "folder")
@@ -161,6 +167,7 @@ def test_every_export_scales_images_to_the_size_of_the_run(transformers, tune):
     scores = {answer["label"]: answer["score"] for answer in classifier(str(image))}
     for out in ("folder", "file.safetensors"):
         assert predict(Path(out), image).probabilities["down"][0] == pytest.approx(scores["down"], abs=1e-4)
+
     continued = get_task(f"data:images?model=timm/resnet18.a1_in1k&tune={tune}&start_from=file.safetensors")
     assert continued.load(DataSource()).test.features["pixel_values"].shape[2:] == (40, 40)
 
@@ -205,10 +212,12 @@ def test_a_pretrained_model_continues_from_its_exported_file(capsys):
     assert main(f"{common} run --label topic --model bert".split()) == 0
     last = json.loads(capsys.readouterr().out)["test_loss"]
     assert main(["model", "export", "run", "--out", "first.safetensors"]) == 0
+
     assert main(f"{common} next --start-from first.safetensors".split()) == 0
     capsys.readouterr()
     assert main(["model", "evaluate", "next", "--height", "0", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["sites"][0]["loss"] == last
+
     assert main(["model", "evaluate", "next", "--data", "topics.csv", "--partition-by", "site", "--json"]) == 0
     assert [row["examples"] for row in json.loads(capsys.readouterr().out)["sites"]] == [300, 150, 150]
 
@@ -222,6 +231,7 @@ def test_a_private_run_on_texts_states_its_epsilon_in_the_card(capsys):
     assert main(f"run topics.csv --label topic {options}".split()) == 2
     assert "needs a --schema" in capsys.readouterr().err
     assert not Path("run").exists()
+
     assert main(f"run topics.csv --schema s.json {options}".split()) == 0
     epsilon = json.loads(capsys.readouterr().out)["epsilon"]
     assert main(["model", "export", "run", "--out", "out"]) == 0
@@ -235,6 +245,7 @@ def test_a_resnet_trains_privately_and_is_exported_without_its_images(transforme
     assert main(f"run images {options} --dir run --json".split()) == 0
     assert 0 < json.loads(capsys.readouterr().out)["epsilon"] <= 8
     assert load_settings(Path("run"), load_genesis(Path("run")).params).training.learning_rate == 1
+
     assert main(["model", "export", "run", "--out", "with"]) == 0
     shutil.rmtree("images")
     assert main(["model", "export", "run", "--out", "without"]) == 0

@@ -40,10 +40,12 @@ def test_an_attacked_run_in_memory() -> None:
     assert rows[-1]["accuracy"] == result.test_accuracy > 0.7  # type: ignore[operator]
     assert {row["trainer"] for row in result.updates if row["attack"] == "sign_flip"} == {4}
     assert min(result.trust, key=lambda trainer: result.trust[trainer]) == 4
+
     weights = [row["weight"] for row in result.updates if row["height"] == 2]
     clips = [item.clip / FACTOR_ONE for item in result.blocks[1].body.decisions]  # the attacker's update is shortened
     assert np.divide(weights, clips).sum() == pytest.approx(1, abs=1e-5)
     assert [row["trust"] for row in result.updates if row["height"] == 3 and row["trainer"] == 4] == [result.trust[4]]
+
     report = result.verify()
     assert (report.complete, report.recomputed) == (True, (1, 2, 3))
 

@@ -153,6 +153,7 @@ def test_a_validator_with_two_ranks_computes_what_one_process_does(site, python,
         expected, found = (task.train(2 * vector, splits.validation, STEPS, 0).vector for task in (single, double))
         assert np.linalg.norm(found - expected) < 1e-3 * np.linalg.norm(expected - 2 * vector)
         vector = expected
+
     spec = build_model_spec(single.model_info(), 1024)
     assert double.encode_model(vector, spec) == single.encode_model(vector, spec)
     for task, folder in ((single, "single"), (double, "double")):
@@ -180,6 +181,7 @@ def test_the_example_of_a_library_learns(library, open_task, python):
     vector = task.train(first, splits.validation, replace(STEPS, steps=40), 0).vector
     accuracy = task.evaluate(vector, splits.validation).accuracy
     assert accuracy > 0.7
+
     if library == "keras":
         assert {tensor.kind for tensor in task.model_info().tensors} == {"train", "buffer", "variance"}
         task.save_folder(vector, build_model_spec(task.model_info(), 1024), Path("model"))
@@ -269,6 +271,7 @@ def test_a_finished_site_only_validates_and_the_chain_ends_with_too_few_trainers
     assert [each.cause for each in result.list_notices() if each.kind == "absent"] == ["finished"] * (2 - minimum)
     assert caplog.text.count("learning rates differ") == caplog.text.count("differ in round 2") == 1
     assert "starts again" not in caplog.text
+
     with closing(open_chain(Path("run"))) as reader:
         records = list(reader.records())
         assert has_ended_early(reader.genesis, records, len(updates))

@@ -38,6 +38,7 @@ def write_chat_model(folder: Path) -> Path:
     core.pre_tokenizer = tokenizers.pre_tokenizers.WhitespaceSplit()
     special = {"unk_token": "<unk>", "eos_token": "<end>", "chat_template": TEMPLATE}
     transformers.PreTrainedTokenizerFast(tokenizer_object=core, **special).save_pretrained(folder)
+
     sizes = {"hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 1, "num_attention_heads": 2}
     config = transformers.LlamaConfig(
         vocab_size=len(WORDS), eos_token_id=1, initializer_range=0.1, attention_bias=True, **sizes
@@ -56,11 +57,15 @@ def require_exported(base: Path, out: Path, build=None, **options):
     )
     result = run(task=task, trainers=1, validators=1, rounds=1, workers=1, steps=2, learning_rate=0.02, preset="fedavg")
     manifest = export_folder(result.open_chain(), out, task=task)
-    names = {"PeftModel": peft.PeftModel} | {
-        name: getattr(transformers, name) for name in ("LlamaForCausalLM", "BitsAndBytesConfig")
+
+    names = {
+        "PeftModel": peft.PeftModel,
+        "LlamaForCausalLM": transformers.LlamaForCausalLM,
+        "BitsAndBytesConfig": transformers.BitsAndBytesConfig,
     }
     code = (out / "README.md").read_text().partition("```python")[2].partition("```")[0]
     exec(code.replace('"folder', f'"{out}'), names)
+
     tokens = torch.from_numpy(chats.features["input_ids"]).long()
     with torch.no_grad():
         found, expected = (each.eval()(input_ids=tokens).logits for each in (names["model"], result.model))

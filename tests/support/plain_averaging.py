@@ -22,14 +22,18 @@ def average_plainly(task: Task, settings: ResolvedSettings) -> Evaluation:
     """Return how the averaged model does on the test set, from the first model and the shards that a run has."""
     if not isinstance(task, TorchTask):
         return _average_vectors(task, settings)
+
     shards = build_shards(settings, task)
     objective = build_objective(task.loss)
     torch.manual_seed(derive_seed(settings.seed, "model") % 2**63)
     model = task.build_model()
-    dtype, cpu = find_dtype(model), torch.device("cpu")
+
+    dtype = find_dtype(model)
+    cpu = torch.device("cpu")
     test = load_batch(shards.test, cpu, task.input_shape, dtype)
     feed_few(model, test, objective)
     parts = [load_batch(shard, cpu, task.input_shape, dtype) for shard in shards.trainers]
+
     torch.manual_seed(settings.seed)
     for _ in range(settings.rounds):
         states = [_train(_copy(task, model), part, objective, task.default_settings).state_dict() for part in parts]
@@ -51,7 +55,8 @@ def _copy(task: TorchTask, model: nn.Module) -> nn.Module:
 
 
 def _average_vectors(task: Task, settings: ResolvedSettings) -> Evaluation:
-    shards, vector = build_shards(settings, task), task.initial_vector(derive_seed(settings.seed, "model"))
+    shards = build_shards(settings, task)
+    vector = task.initial_vector(derive_seed(settings.seed, "model"))
     for number in range(settings.rounds):
         actual = [task.train(vector, shard, task.default_settings, number).vector for shard in shards.trainers]
         vector = np.mean(actual, axis=0, dtype=np.float32)
@@ -62,6 +67,7 @@ def _train(model: nn.Module, shard: Batch, objective: Objective, settings: Train
     kinds = {"sgd": torch.optim.SGD, "adam": torch.optim.Adam, "adamw": torch.optim.AdamW}
     learnt = [parameter for parameter in model.parameters() if parameter.requires_grad]
     optimizer = kinds[settings.optimizer](learnt, lr=settings.learning_rate, weight_decay=settings.weight_decay)
+
     model.train()
     for _ in range(settings.epochs or 1):
         for indices in torch.split(torch.randperm(len(shard)), settings.batch_size):
@@ -80,10 +86,13 @@ def _average(tensors: list[Tensor]) -> Tensor:
 def evaluate_plainly(model: nn.Module, test: Batch, objective: Objective) -> Evaluation:
     """Return mean loss and share of right answers in evaluation mode."""
     model.eval()
-    loss, right, count = 0.0, 0.0, 0
+    loss = 0.0
+    right = 0.0
+    count = 0
     with torch.no_grad():
         for batch in test.split(256):
-            outputs, answers = batch.feed(model, objective.feeds_labels), count_answers(batch.labels)
+            outputs = batch.feed(model, objective.feeds_labels)
+            answers = count_answers(batch.labels)
             loss += float(objective.loss(outputs, batch.labels)) * answers
             right += float(torch.div(*count_correct(objective, outputs, batch.labels))) * answers
             count += answers

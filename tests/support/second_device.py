@@ -34,6 +34,7 @@ class SecondDevice(TorchDispatchMode):
         if name in ("to", "contiguous", "reshape", "flatten"):  # only in inference mode; views that may copy
             with self:
                 return operation.decompose(*args, **kwargs)
+
         tensors = [each for each in tree_leaves((args, kwargs)) if isinstance(each, torch.Tensor)]
         reads = any(each.is_meta for each in tensors)
         writes = kwargs["device"].type == "meta" if kwargs.get("device") else reads
@@ -41,6 +42,7 @@ class SecondDevice(TorchDispatchMode):
             return operation(*args, **kwargs)
         if reads and name not in _MAY_MIX and any(each.is_cpu and each.dim() for each in tensors):
             raise RuntimeError(f"{name} got tensors on two devices")
+
         values, options = tree_map_only(torch.Tensor, self._download, (args, kwargs))
         result = operation(*values, **{key: "cpu" if key == "device" else value for key, value in options.items()})
         if name.endswith("_"):

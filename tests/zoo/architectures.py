@@ -95,7 +95,8 @@ def regression() -> Task:
 @show("torch", "LSTM of two layers with dropout", always=True, measure="loss")
 def lstm() -> Task:
     def build() -> nn.Module:
-        cells, head = nn.LSTM(1, 24, num_layers=2, dropout=0.1, batch_first=True), nn.Linear(24, 4)
+        cells = nn.LSTM(1, 24, num_layers=2, dropout=0.1, batch_first=True)
+        head = nn.Linear(24, 4)
         return Apply(lambda self, x: self.head(self.cells(x)[0][:, -1]), cells=cells, head=head)
 
     settings = TrainSettings(optimizer="adam", learning_rate=0.01, batch_size=16, epochs=3)
@@ -488,7 +489,8 @@ def diffusion() -> Task:
         schedule = DDPMScheduler(num_train_timesteps=50)
 
         def forward(self: Any, images: Tensor) -> tuple[Tensor, Tensor]:
-            noise, times = torch.randn_like(images), torch.randint(0, 50, (len(images),))
+            noise = torch.randn_like(images)
+            times = torch.randint(0, 50, (len(images),))
             return self.network(schedule.add_noise(images, noise, times), times).sample, noise
 
         return Apply(forward, network=network)

@@ -8,7 +8,9 @@ import numpy as np
 
 from flobc.learning.task_api.task import DataSource, Examples, Splits
 
-TRAIN, VALIDATION, TEST = 240, 80, 160
+TRAIN = 240
+VALIDATION = 80
+TEST = 160
 COUNT = TRAIN + VALIDATION + TEST
 Loader = Callable[[DataSource], Splits]
 
@@ -24,7 +26,8 @@ def load_images(channels: int = 3, size: int = 32, classes: int = 3, dimensions:
     """Classes that differ in the colour of a corner, under noise: (N, C, H, W), or (N, C, D, H, W)."""
 
     def load(source: DataSource) -> Splits:
-        generator, labels = np.random.default_rng(source.seed), np.arange(COUNT) % classes
+        generator = np.random.default_rng(source.seed)
+        labels = np.arange(COUNT) % classes
         patterns = np.random.default_rng(7).choice([-1.0, 1.0], (classes, channels, *(2,) * dimensions))
         for axis in range(2, 2 + dimensions):
             patterns = patterns.repeat(size // 2, axis=axis)
@@ -52,7 +55,8 @@ def load_table(columns: int = 8, classes: int = 3, scale: float = 1.0, offset: f
     """Rows around one centre per class."""
 
     def load(source: DataSource) -> Splits:
-        generator, labels = np.random.default_rng(source.seed), np.arange(COUNT) % classes
+        generator = np.random.default_rng(source.seed)
+        labels = np.arange(COUNT) % classes
         centres = np.random.default_rng(7).normal(size=(classes, columns)) * 1.5
         rows = centres[labels] + generator.normal(size=(COUNT, columns))
         return cut((rows * scale + offset).astype(np.float32), labels)
@@ -77,7 +81,8 @@ def load_series(length: int = 24, ahead: int = 4) -> Loader:
 
     def load(source: DataSource) -> Splits:
         generator = np.random.default_rng(source.seed)
-        steps, start = generator.uniform(0.2, 0.6, (COUNT, 1)), generator.uniform(0, 6, (COUNT, 1))
+        steps = generator.uniform(0.2, 0.6, (COUNT, 1))
+        start = generator.uniform(0, 6, (COUNT, 1))
         waves = np.sin(np.arange(length + ahead) * steps + start) + generator.normal(0, 0.05, (COUNT, length + ahead))
         waves = waves.astype(np.float32)
         return cut(waves[:, :length, None], waves[:, length:])
@@ -94,7 +99,8 @@ def draw_tokens(generator: np.random.Generator, length: int, vocabulary: int, cl
 
 def load_texts(length: int = 12, vocabulary: int = 40, classes: int = 3, **names: str) -> Loader:
     """Classes of token sequences, as a dictionary with tokens and mask: a third of each text may be padding."""
-    tokens, mask = names.get("tokens", "input_ids"), names.get("mask", "attention_mask")
+    tokens = names.get("tokens", "input_ids")
+    mask = names.get("mask", "attention_mask")
 
     def load(source: DataSource) -> Splits:
         generator = np.random.default_rng(source.seed)
@@ -136,7 +142,8 @@ def load_graphs(nodes: int = 10, columns: int = 4) -> Loader:
     """Graph classification: whether few or many nodes are connected; features ``x`` and ``adj``."""
 
     def load(source: DataSource) -> Splits:
-        generator, labels = np.random.default_rng(source.seed), np.arange(COUNT) % 2
+        generator = np.random.default_rng(source.seed)
+        labels = np.arange(COUNT) % 2
         edges = np.triu(generator.random((COUNT, nodes, nodes)) < np.where(labels, 0.5, 0.25)[:, None, None], 1)
         adjacency = (edges | edges.transpose(0, 2, 1)).astype(np.float32)
         features = np.concatenate(
@@ -148,11 +155,12 @@ def load_graphs(nodes: int = 10, columns: int = 4) -> Loader:
 
 
 def load_ratings(users: int = 20, items: int = 30) -> Loader:
-    """Recommendations: who likes what, by two columns of whole numbers."""
+    """Recommendations: which user likes which item, as two columns of whole numbers."""
 
     def load(source: DataSource) -> Splits:
         generator = np.random.default_rng(source.seed)
-        user, item = generator.integers(0, users, COUNT), generator.integers(0, items, COUNT)
+        user = generator.integers(0, users, COUNT)
+        item = generator.integers(0, items, COUNT)
         return cut({"user": user, "item": item}, ((user + item) % 2).astype(np.float32))
 
     return load

@@ -65,9 +65,11 @@ def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) 
 
 def compare(architecture: Architecture) -> Comparison:
     """Train the model with several seeds on a chain and plainly. Neither has momentum at the server."""
-    ours, plain = [], []
+    ours = []
+    plain = []
     for seed in range(SEEDS):
-        task, settings = architecture.build_task(), build_settings(architecture, seed)
+        task = architecture.build_task()
+        settings = build_settings(architecture, seed)
         result = run(settings, task=task, server_optimizer="none")
         last = result.tests[max(result.tests)]
         ours.append(Evaluation(last.loss, last.accuracy, 0))
@@ -94,10 +96,8 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     assert verify_chain(reader, full=True).recomputed == (1, 2)
     export_model(reader, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
-        actual, last = (
-            _evaluate_file(task, result.prepared.settings, directory / "model.safetensors"),
-            result.tests[2],
-        )
+        actual = _evaluate_file(task, result.prepared.settings, directory / "model.safetensors")
+        last = result.tests[2]
         assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)
 
 

@@ -72,7 +72,9 @@ class FlaxTask:
         import jax  # noqa: PLC0415
         from jax.flatten_util import ravel_pytree  # noqa: PLC0415
 
-        self._jax, self._numpy, self._ravel = jax, jax.numpy, ravel_pytree
+        self._jax = jax
+        self._numpy = jax.numpy
+        self._ravel = ravel_pytree
         self._model = nn.Sequential([nn.Dense(16), nn.relu, nn.Dense(3)])
         _, self._unravel = ravel_pytree(self._draw(0))
         self._step = jax.jit(jax.value_and_grad(self._compute_loss))
@@ -97,7 +99,9 @@ class FlaxTask:
         return load_table()(source)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        generator, actual, losses = np.random.default_rng(seed), self._numpy.asarray(vector), []
+        generator = np.random.default_rng(seed)
+        actual = self._numpy.asarray(vector)
+        losses = []
         for _ in range(settings.epochs or 1):
             order = generator.permutation(len(examples))
             for start in range(0, len(order), settings.batch_size):

@@ -49,9 +49,8 @@ def base(tmp_path_factory):
 
 @pytest.mark.parametrize(("method", "options"), CONFIGURATIONS, ids=str)
 def test_an_adapter_is_exported(base, tmp_path, monkeypatch, caplog, method, options):
-    monkeypatch.setattr(
-        "flobc.learning.frameworks.pytorch.model_factory._LARGE_BASE", 1
-    )  # share the base, as a real one is
+    # Share the base, as a real one is.
+    monkeypatch.setattr("flobc.learning.frameworks.pytorch.model_factory._LARGE_BASE", 1)
     monkeypatch.setattr("gc.collect", lambda: 0)  # it would take most of the time
     adapter = getattr(pytest.importorskip("peft"), f"{method}Config")(**{"task_type": "CAUSAL_LM", **options})
     report = require_exported(base, tmp_path / "out", adapter=adapter)

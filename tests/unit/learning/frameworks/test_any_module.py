@@ -75,7 +75,8 @@ class Average:
     """A plain object with numbers of its own."""
 
     def __init__(self):
-        self.values, self.total = [], torch.zeros(3)
+        self.values = []
+        self.total = torch.zeros(3)
 
 
 class KeepsAnObject(Head):
@@ -118,7 +119,7 @@ class HasItsOwnGenerators(Head):
 
 
 class DrawsEverywhere(Head):
-    """Also where it is only scored, as variational models do."""
+    """Draws in evaluation too, as variational models do."""
 
     def forward(self, x):
         x = x + torch.randn_like(x) * 0.1 + float(np.random.rand()) * 0.1
@@ -153,7 +154,7 @@ class Recomputes(Head):
 
 
 class RecomputesAFunction(Recomputes):
-    """What draws in it is no module."""
+    """Its dropout is a function, not a module."""
 
     def forward(self, x):
         def compute(x):
@@ -305,6 +306,7 @@ def test_results_depend_on_no_earlier_call_and_no_thread(name):
     alone = [work(seed) for seed in range(6)]
     with ThreadPoolExecutor(3, initializer=limit_threads) as pool:
         assert list(pool.map(work, range(6))) == alone
+
     fresh = other.train(start, examples, SETTINGS, 5)
     assert fresh.vector.tobytes() == alone[5][0]
     assert np.isfinite(fresh.vector).all()
@@ -313,15 +315,17 @@ def test_results_depend_on_no_earlier_call_and_no_thread(name):
 
 @pytest.mark.parametrize("name", MODELS)
 def test_a_certified_model_loads_into_the_plain_module(name):
-    """Strictly, and it answers as the task does: every name, tied, frozen and counted tensors, the dtypes."""
+    """It loads strictly, with tied, frozen and integer tensors and their dtypes, and gives the task's loss."""
     examples = build_examples()
     task = TorchTask(name, MODELS[name], load)
     trained = task.train(task.initial_vector(1), examples, SETTINGS, 0).vector
     plain = MODELS[name]()
+
     actual = plain.load_state_dict(
         read_safetensors(task.encode_model(trained, build_model_spec(task.model_info(), 64)))
     )
     assert actual == ([], [])
+
     with own_randomness(EVALUATION_SEED), torch.no_grad():
         outputs = plain.eval()(torch.from_numpy(examples.features).to(find_dtype(plain)))
     loss = functional.cross_entropy(outputs, torch.from_numpy(examples.labels))
@@ -330,7 +334,7 @@ def test_a_certified_model_loads_into_the_plain_module(name):
 
 
 def test_recomputed_blocks_get_the_same_masks():
-    """Source: the gradient of the same model without checkpointing."""
+    """The reference is the gradient of the same model without checkpointing."""
 
     class Plain(Recomputes):
         def forward(self, x):
@@ -338,6 +342,7 @@ def test_recomputed_blocks_get_the_same_masks():
 
     examples = build_examples()
     tasks = [TorchTask("recomputes", build, load) for build in (Recomputes, Plain)]
+
     actual = [task.train(task.initial_vector(0), examples, SETTINGS, 1) for task in tasks]
     tasks.append(TorchTask("function", RecomputesAFunction, load))
     tasks.append(TorchTask("quiet", RecomputesWithoutDrawing, load))
@@ -354,13 +359,14 @@ def test_running_statistics_of_any_dtype_follow_the_data(dtype):
 
     task = TorchTask("own", build, load)
     reference = TorchTask("reference", lambda: build().float(), load)
-    vector, examples = task.initial_vector(0), build_examples()
+    vector = task.initial_vector(0)
+    examples = build_examples()
     actual, expected = (each.train(vector, examples, SETTINGS, 1).vector[-12:] for each in (task, reference))
     assert np.abs(expected[:6]).min() > 0
     assert np.allclose(actual, expected, rtol=0.05, atol=0.01)
 
 
-def test_a_copy_that_follows_the_weights_travels():
+def test_a_copy_that_follows_the_weights_is_part_of_the_vector():
     info = TorchTask("slow", FollowsItsWeights, load).model_info()
     assert {tensor.name: tensor.kind for tensor in info.tensors} == {
         "linear.weight": "train",
@@ -396,7 +402,8 @@ def test_invalid_copy_that_follows_only_later():
                 self.slow.load_state_dict(self.linear.state_dict())
             return self.linear(x) + self.slow(x)
 
-    task, examples = TorchTask("target", Target, load), build_examples()
+    task = TorchTask("target", Target, load)
+    examples = build_examples()
     start = task.initial_vector(0)
     task.train(start, examples, TrainSettings(epochs=None, steps=4), 0)
     for _ in range(2):
@@ -405,7 +412,7 @@ def test_invalid_copy_that_follows_only_later():
 
 
 class SetsItselfUp(Head):
-    """Shifts by the mean of its first batch, as ActNorm does. **Source**: Kingma and Dhariwal 2018, section 3.1."""
+    """Shifts by the mean of its first batch, as ActNorm does (Kingma and Dhariwal 2018, section 3.1)."""
 
     def __init__(self, flag, batch=None):
         super().__init__()
@@ -455,10 +462,8 @@ def test_invalid_a_buffer_that_gets_its_size_from_the_first_batch():
 
 @pytest.mark.parametrize("options", [(torch.tensor(False), torch.ones(4, 6)), (torch.tensor(0.0),)])
 def test_weights_that_are_set_up_once_stay(options):
-    task, examples = (
-        TorchTask("flow", lambda: SetsItselfUp(*(each.clone() for each in options)), load),
-        build_examples(),
-    )
+    task = TorchTask("flow", lambda: SetsItselfUp(*(each.clone() for each in options)), load)
+    examples = build_examples()
     first = task.train(task.initial_vector(0), examples, SETTINGS, 0).vector
     slowly = TrainSettings(learning_rate=1e-9)
     assert np.allclose(task.train(first, examples[:8], slowly, 0).vector, first, atol=1e-6)
@@ -490,6 +495,7 @@ def test_weights_that_a_module_assigns_are_the_ones_that_are_trained():
     with torch.no_grad():
         module.weight.copy_(torch.from_numpy(start[:18].reshape(3, 6)))
         module.bias.copy_(torch.from_numpy(start[18:]))
+
     for _ in range(3):
         module.weight.data = functional.normalize(module.weight.data)
         module.zero_grad()
@@ -499,6 +505,7 @@ def test_weights_that_a_module_assigns_are_the_ones_that_are_trained():
         with torch.no_grad():
             for parameter in module.parameters():
                 parameter.sub_(0.1 * parameter.grad)
+
     trained = task.train(start, examples, TrainSettings(batch_size=40, epochs=3), 0).vector
     assert np.allclose(trained[:18], module.weight.detach().numpy().reshape(-1), atol=1e-5)
 
@@ -508,7 +515,8 @@ def test_frozen_tensors_are_shared_by_all_threads():
         return nn.Sequential(nn.Linear(6, 50).requires_grad_(requires_grad=False), nn.Linear(50, 3))
 
     task = TorchTask("frozen", build, load)
-    start, examples = task.initial_vector(0), build_examples()
+    start = task.initial_vector(0)
+    examples = build_examples()
     here = task._replica(start, examples, 0).module
     there = []
     thread = threading.Thread(target=lambda: there.append(task._replica(start, examples, 0).module))

@@ -1,4 +1,4 @@
-"""A training loop of a person's own, in a function or in a subclass, is the one that trains."""
+"""A user's own training loop, in a function or in a subclass, is the one that trains."""
 
 import copy
 import math
@@ -54,7 +54,7 @@ def accumulate(model, batches, settings):
 
 
 @pytest.mark.parametrize("other_workers", slow_except([1, 2], 1))
-def test_a_training_loop_of_ones_own_learns_and_is_reproducible(other_workers):
+def test_a_custom_training_loop_learns_and_is_reproducible(other_workers):
     task = TorchTask("own", build, load, SETTINGS, train_model=accumulate)
     heads = []
     for workers in (1, other_workers):
@@ -67,7 +67,8 @@ def test_a_training_loop_of_ones_own_learns_and_is_reproducible(other_workers):
 
 
 def test_other_threads_and_earlier_calls_do_not_disturb_the_loop():
-    task, examples = TorchTask("own", build, load, train_model=accumulate), build_examples()
+    task = TorchTask("own", build, load, train_model=accumulate)
+    examples = build_examples()
 
     def train(seed):
         return task.train(task.initial_vector(0), examples, SETTINGS, seed).vector.tobytes()
@@ -93,11 +94,14 @@ def test_the_loop_equals_plain_torch_for_every_dtype(dtype):
 
     model = nn.Linear(6, 3).to(dtype)
     task = TorchTask("plain", lambda: model, load, train_model=descend)
-    examples, start = build_examples(), task.initial_vector(0)
+    examples = build_examples()
+    start = task.initial_vector(0)
     settings = TrainSettings(learning_rate=0.5, batch_size=40, epochs=1)
+
     first = task.train(start, examples, settings, 0)
     assert math.isnan(first.loss)
     assert first.vector.tobytes() == task.train(start, examples, settings, 0).vector.tobytes()  # no gradient is left
+
     cross_entropy(model(torch.from_numpy(examples.features).to(dtype)), torch.from_numpy(examples.labels)).backward()
     wanted = [(each - 0.5 * each.grad).detach().float().flatten() for each in model.parameters()]
     np.testing.assert_allclose(first.vector, torch.cat(wanted).numpy(), atol=0.01 if dtype == torch.bfloat16 else 1e-6)
@@ -145,7 +149,7 @@ def test_invalid_loop_that_trains_a_copy():
 
 
 class Replaced(TorchTask):
-    """Trains and scores in ways of its own."""
+    """Trains and scores with its own methods."""
 
     def train(self, vector, examples, settings, seed):
         return TrainResult(vector + 1, len(examples), 0.0)
@@ -156,7 +160,8 @@ class Replaced(TorchTask):
 
 def test_methods_that_a_subclass_replaces_are_used():
     task = Replaced("replaced", lambda: nn.Linear(6, 3), load)
-    examples, vectors = build_examples(), [task.initial_vector(seed) for seed in range(2)]
+    examples = build_examples()
+    vectors = [task.initial_vector(seed) for seed in range(2)]
     assert not prefers_many(task, examples)
     results = train_many(task, vectors, [examples] * 2, SETTINGS, [0, 1])
     assert all((result.vector == vector + 1).all() for result, vector in zip(results, vectors, strict=True))
@@ -166,7 +171,7 @@ def test_methods_that_a_subclass_replaces_are_used():
 
 
 @pytest.mark.parametrize("kind", [Replaced, TorchTask])
-def test_invalid_privacy_with_a_training_loop_of_ones_own(kind):
+def test_invalid_privacy_with_a_custom_training_loop(kind):
     task = kind("own", lambda: nn.Linear(6, 3), load, train_model=None if kind is Replaced else accumulate)
     with pytest.raises(UsageError, match="its own training loop"):
         require_gradients(task)

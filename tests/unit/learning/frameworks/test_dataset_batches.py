@@ -169,6 +169,7 @@ def test_each_pass_of_an_own_loop_has_new_transforms():
         model.bias.data += 1
 
     task, splits, first = build(Noisy(), train_model=train_model)
+
     task.train(first, splits.train[:1], SETTINGS, 1)
     assert len(set(seen)) == 4
 
@@ -231,6 +232,7 @@ def test_an_unreadable_example_is_named(tmp_path, workers):
     for file in files:
         np.save(file, ROWS[0].numpy())
     files[7].write_bytes(b"")
+
     dataset = Subset(load_monai().data.Dataset(files, lambda file: (np.load(file), 0)), range(2, 9))
     with pytest.raises(DataError, match=r"^Cannot read example 7 of Dataset, from \S+7.npy \(.*EOFError.*remove it.$"):
         train(DataLoader(dataset, 4, num_workers=workers))
@@ -280,15 +282,18 @@ def test_a_model_sees_only_windows_of_volumes_that_differ_in_size(caplog):
     crops = monai.data.Dataset(
         scans, monai.transforms.RandCropByPosNegLabeld(["image", "label"], "label", [4] * 3, num_samples=2)
     )
+
     inferer = monai.inferers.SlidingWindowInferer(4)
     splits = Splits(crops, monai.data.DataLoader(scans), scans)
     task = TorchTask(
         "3d", lambda: Windowed(1, 1, 3, padding=1), None, SETTINGS, monai.losses.DiceLoss(sigmoid=True), inferer=inferer
     )
+
     vector = task.initial_vector(0)
     for part in (splits.validation, splits.train):  # validators train too
         before, vector = vector, task.train(vector, part, SETTINGS, 0).vector
         assert not np.array_equal(before, vector)
+
     model = task.build_model()
     nn.utils.vector_to_parameters(torch.tensor(vector), model.parameters())
     found = torch.cat([inferer(image[None], model).flatten() for image in images]) > 0

@@ -20,10 +20,10 @@ ROWS = Examples(np.random.default_rng(0).normal(size=(16, 8)), np.arange(16) % 2
 class Scaled(nn.Linear):
     """Like a new adapter, it hides its constant until it is trained."""
 
-    def __init__(self, keep):
+    def __init__(self, add_scale):
         super().__init__(8, 2)
         nn.init.zeros_(self.weight)
-        keep(self)
+        add_scale(self)
 
     def forward(self, inputs):
         return super().forward(inputs * torch.as_tensor(self.scale).float())
@@ -34,7 +34,7 @@ def build_task(build):
 
 
 @pytest.mark.parametrize(
-    ("keep", "is_lost"),
+    ("add_scale", "is_lost"),
     [
         (lambda layer: setattr(layer, "scale", torch.rand(8)), True),
         (lambda layer: setattr(layer, "scale", np.random.default_rng().random(8)), True),
@@ -44,8 +44,8 @@ def build_task(build):
         (lambda layer: vars(layer).update(scale=torch.arange(8), unused=torch.rand(8)), False),
     ],
 )
-def test_a_random_constant_outside_the_state_dict_is_named(keep, is_lost, caplog):
-    task = build_task(lambda: Scaled(keep))
+def test_a_random_constant_outside_the_state_dict_is_named(add_scale, is_lost, caplog):
+    task = build_task(lambda: Scaled(add_scale))
     task.rehearse_export(build_model_spec(task.model_info(), 64), None)
     assert ("other values in scale." in caplog.text) == ("incomplete" in caplog.text) == is_lost
 
@@ -120,7 +120,7 @@ def test_a_constant_outside_the_state_dict_has_a_digest():
     """CHAIN-19"""
 
     def describe(scale):
-        keep = partial(nn.Module.register_buffer, name="scale", tensor=torch.full([8], scale), persistent=False)
-        return build_model_spec(build_task(lambda: Scaled(keep)).model_info(), 64)
+        add_scale = partial(nn.Module.register_buffer, name="scale", tensor=torch.full([8], scale), persistent=False)
+        return build_model_spec(build_task(lambda: Scaled(add_scale)).model_info(), 64)
 
     assert describe(2.0) == describe(2.0000002) != describe(2.01)

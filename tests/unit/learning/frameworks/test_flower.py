@@ -147,7 +147,7 @@ def test_the_servers_own_evaluation_measures_the_test_accuracy(messages: Task, c
     assert classic.evaluate(np.zeros(3, np.float32), every).loss == pytest.approx((0 + 1 + 4) / 3)
 
 
-def test_the_server_and_its_clients_have_global_variables_of_their_own() -> None:
+def test_the_server_and_its_clients_have_separate_global_variables() -> None:
     """The server evaluates on one partition. The clients that it asked, and those that train, have three."""
     task = get_task(CENTRAL)
     shards = build_shards(make_settings(trainers=3, validators=1), task)
@@ -162,7 +162,7 @@ def test_the_server_and_its_clients_have_global_variables_of_their_own() -> None
         ]
 
 
-def test_a_strategy_with_a_loop_of_its_own_configures_each_round() -> None:
+def test_a_strategy_with_its_own_loop_configures_each_round() -> None:
     task = get_task(CENTRAL)
     last = build_shards(make_settings(trainers=3, validators=1), task).trainers[2]
     start = task.initial_vector(0)
@@ -279,15 +279,15 @@ def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "why"),
+    ("given", "message"),
     [
         ("shiftt=2", "no configuration 'shiftt'"),
         ("kind=plain", "with texts in quotes"),
         ("local-epochs=[", "is not valid"),
     ],
 )
-def test_invalid_configuration_is_not_blamed_on_the_app(given: str, why: str) -> None:
-    with pytest.raises(UsageError, match=why):
+def test_invalid_configuration_is_not_blamed_on_the_app(given: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
         get_task(f"{MESSAGES} {given}")
 
 
@@ -319,7 +319,9 @@ def test_the_apps_server_optimiser_computes_what_flower_computes(name: str, tmp_
     theirs = getattr(classic_strategies, name)(
         initial_parameters=ndarrays_to_parameters([parent]), **HYPERPARAMETERS[name]
     )
+
     moments = Moments()
+
     for number, change in enumerate(changes, 1):
         model = parent + change
         answer = FitRes(Status(Code.OK, ""), ndarrays_to_parameters([model]), 1, {})
@@ -379,8 +381,8 @@ def test_a_clients_state_lasts_between_rounds_and_restarts_and_reaches_its_test(
 )
 def test_a_run_says_what_the_strategy_does_not_get(options: str, trainers: int, note: str) -> None:
     task = get_task(f"{PERSONAL} {options}")
-    _, said = build_shards(make_settings(trainers=trainers), task).describe(task)
-    assert note in said
+    _, sentence = build_shards(make_settings(trainers=trainers), task).describe(task)
+    assert note in sentence
 
 
 @pytest.mark.parametrize(("given", "drawn"), [({}, 3), ({"participation": "100%"}, 6), ({"preset": "fedavg"}, 6)])

@@ -76,8 +76,10 @@ def test_a_classifier_learns_and_comes_back_as_a_folder(folder, tmp_path):
     splits = task.load(DataSource())
     trained = task.train(task.initial_vector(0), splits.train, replace(SETTINGS, epochs=8), 1).vector
     assert task.evaluate(trained, splits.test).accuracy > 0.9
+
     task.save_folder(trained, build_model_spec(task.model_info(), 1024), tmp_path)
     require_proved(tmp_path, task, trained)
+
     transformers = pytest.importorskip("transformers")
     model = transformers.AutoModelForSequenceClassification.from_pretrained(tmp_path).eval()
     inputs = {name: torch.from_numpy(array) for name, array in splits.test.features.items()}
@@ -85,19 +87,23 @@ def test_a_classifier_learns_and_comes_back_as_a_folder(folder, tmp_path):
     assert (answers == splits.test.labels).mean() == task.evaluate(trained, splits.test).accuracy
 
 
-def test_only_adapters_travel(folder, tmp_path):
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+def test_only_adapters_are_sent(folder, tmp_path):
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
     adapter = peft.LoraConfig(task_type="SEQ_CLS", r=4, fan_in_fan_out=True)
     task = build_task(folder, adapter=adapter)
     info = task.model_info()
-    travelling = [tensor.name for tensor in info.tensors if tensor.kind != "frozen"]
-    assert all("lora_" in name or "score.modules_to_save" in name for name in travelling)
+    sent = [tensor.name for tensor in info.tensors if tensor.kind != "frozen"]
+    assert all("lora_" in name or "score.modules_to_save" in name for name in sent)
     assert info.size < sum(tensor.size for tensor in info.tensors) / 5
+
     splits = task.load(DataSource())
     trained = task.train(task.initial_vector(0), splits.train, SETTINGS, 1).vector
+
     task.save_folder(trained, build_model_spec(info, 1024), tmp_path)
     require_proved(tmp_path, task, trained)
     assert (tmp_path / "adapter_model.safetensors").stat().st_size < 10_000
+
     base = transformers.AutoModelForSequenceClassification.from_pretrained(folder, num_labels=2)
     base.config.pad_token_id = 1
     model = peft.PeftModel.from_pretrained(base, tmp_path).eval()
@@ -116,6 +122,7 @@ def test_a_language_model_learns_its_texts(folder):
         [2, 1, -100],
         [4, 7, 8],
     ]
+
     task = build_hugging_face_task("texts", folder, lambda source: None, kind="CausalLM", settings=SETTINGS)
     start = task.initial_vector(0)
     trained = task.train(start, examples, SETTINGS, 1).vector
@@ -148,7 +155,8 @@ def train_and_save(task, directory):
 
 @pytest.mark.parametrize("architecture", ["bert", "t5"])
 def test_the_adapter_holds_the_layers_that_the_checkpoint_lacks(tmp_path, architecture):
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
     base = tmp_path / "base"
     if architecture == "bert":
         write_bert(base)
@@ -157,6 +165,7 @@ def test_the_adapter_holds_the_layers_that_the_checkpoint_lacks(tmp_path, archit
             vocab_size=30, d_model=16, d_kv=8, d_ff=16, num_layers=1, num_heads=2, decoder_start_token_id=0
         )
         transformers.T5ForConditionalGeneration(config).save_pretrained(base)
+
     task = build_hugging_face_task("t", base, load_tokens, adapter=peft.LoraConfig(task_type="SEQ_CLS"))
     expected, tokens = train_and_save(task, tmp_path / "out")
     loaded = peft.AutoPeftModelForSequenceClassification.from_pretrained(tmp_path / "out").eval()
@@ -167,7 +176,8 @@ def test_the_adapter_holds_the_layers_that_the_checkpoint_lacks(tmp_path, archit
 
 
 def test_invalid_export_that_loads_as_another_model(tmp_path):
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
     base = write_bert(tmp_path / "base")
 
     def build():
@@ -180,7 +190,8 @@ def test_invalid_export_that_loads_as_another_model(tmp_path):
 
 
 def test_pissa_starts_as_the_pretrained_model_and_is_exported_for_the_unchanged_base(tmp_path):
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
     pretrained = transformers.LlamaForCausalLM(
         transformers.LlamaConfig(vocab_size=30, **SMALL | {"hidden_size": 64})
     ).eval()

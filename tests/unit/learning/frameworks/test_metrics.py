@@ -51,7 +51,7 @@ def test_classes() -> None:
     assert actual["perplexity"] == pytest.approx(math.exp(metrics.log_loss(labels, shares)), rel=1e-4)
 
 
-def test_two_classes_and_a_scorer_of_ones_own() -> None:
+def test_two_classes_and_a_custom_scorer() -> None:
     labels = np.arange(300) % 2
     actual = measure_fixed(
         2, labels, "cross_entropy", {"auc": "roc_auc", "kappa": metrics.make_scorer(metrics.cohen_kappa_score)}
@@ -86,6 +86,7 @@ def test_a_model_with_several_outputs_selects_what_metrics_compare() -> None:
         answers="classes",
         select=lambda outputs, labels: (outputs["kind"], labels[:, 0].long()),
     )
+
     task = TorchTask("several", SeveralOutputs, lambda source: None, loss=objective, metrics="f1_macro")  # type: ignore[arg-type,return-value]
     actual = measure(task, task.initial_vector(0), Examples(ROWS, labels))
     expected = metrics.f1_score(labels[:, 0], SCORES[:, :3].argmax(1), average="macro")

@@ -1,4 +1,4 @@
-"""A figure is right or absent: outputs and labels are checked against the loss, and their meaning is never guessed."""
+"""A metric is right or absent: outputs and labels are checked against the loss, and their meaning is never guessed."""
 
 import math
 from dataclasses import replace
@@ -184,7 +184,8 @@ def test_a_cast_that_rounds_whole_numbers_is_counted(caplog):
 def test_a_speech_model_with_the_ctc_loss_is_no_language_model(frames):
     from transformers.modeling_outputs import CausalLMOutput  # noqa: PLC0415 - slow to import
 
-    logits, labels = torch.arange(4.0 * frames).view(1, frames, 4), torch.tensor([[1, 2, 3]])
+    logits = torch.arange(4.0 * frames).view(1, frames, 4)
+    labels = torch.tensor([[1, 2, 3]])
     loss = functional.ctc_loss(logits.log_softmax(2).transpose(0, 1), labels, (frames,), (3,))
     assert read_predictions(OBJECTIVES["model"], CausalLMOutput(loss, logits), labels) is None
 
@@ -251,12 +252,15 @@ def test_flags_per_step_are_not_read_as_a_mask():
     examples = Examples(ROWS.reshape(20, 10, 2), flags.reshape(20, 10, 2))
     task = TorchTask("t", lambda: nn.Linear(2, 2), None, loss=nn.BCEWithLogitsLoss())
     same, constant = np.float32([[1, 0, 0, 1, 0, 0], [0, 0, 0, 0, 1.3, -1.3]])
+
     assert list(task.measure(same, examples)) == ["loss", "accuracy"]
     assert task.segment(same, examples) is None
     assert ["constant answer" in task.list_advice(each, examples)[0] for each in (same, constant)] == [False, True]
+
     for metric in ("dice", "f1_macro", "roc_auc"):
         with pytest.raises(FlobcError, match="unclear which of them holds the flags"):
             replace(task, metrics=metric).measure(same, examples)
+
     rows = Objective(task.loss, answers="flags", select=lambda *pair: [each.flatten(0, 1) for each in pair])
     for loss, average in ((task.loss, "micro"), (rows, "macro")):
         found = replace(task, loss=loss, metrics={"f1": f"f1_{average}"}).measure(same, examples)["f1"]
@@ -288,7 +292,8 @@ def test_invalid_padding_that_only_the_loss_knows():
         loss = Objective(lambda x, y: functional.cross_entropy(x.mT, y, ignore_index=ignored), answers="classes")
         return TorchTask("t", lambda: nn.Linear(2, 2), None, loss=loss)
 
-    vector, examples = np.float32([-1, 0, 1, 0, 0, 0]), Examples(ROWS.reshape(20, 10, 2), CLASSES.reshape(20, 10))
+    vector = np.float32([-1, 0, 1, 0, 0, 0])
+    examples = Examples(ROWS.reshape(20, 10, 2), CLASSES.reshape(20, 10))
     assert build(-100).evaluate(vector, examples).accuracy == 1
     with pytest.raises(FlobcError, match="leaves out the label 0"):
         build(0).evaluate(vector, examples)
@@ -307,7 +312,8 @@ def test_advice_needs_no_second_pass_over_the_measured_examples():
             passes.append(len(x))
             return x
 
-    task, test = build_task("binary_cross_entropy", CLASSES, last=Counting), Examples(ROWS, CLASSES)
+    task = build_task("binary_cross_entropy", CLASSES, last=Counting)
+    test = Examples(ROWS, CLASSES)
     task.measure(FIRST_COLUMN, test)
     task.measure(FIRST_COLUMN, test[:10])
     passes.clear()

@@ -60,7 +60,8 @@ def train_model(model, batches, settings):
 def learn(build, examples=TABLE, **options):
     """Return the weights and the test results of two rounds, as one array."""
     task = TorchTask("placed", build, lambda _: Splits(examples, examples, examples), SETTINGS, **options)
-    vector, results = task.initial_vector(0), []
+    vector = task.initial_vector(0)
+    results = []
     for seed in range(2):
         vector = task.train(vector, examples, SETTINGS, seed).vector
         results += [each.loss for each in task.evaluate_many([vector, vector / 2], examples)]
@@ -79,7 +80,8 @@ def test_a_model_is_moved_only_if_its_builder_uses_no_gpu(gpu, built, node, loop
     examples = DatasetExamples(list(zip(ROWS, TABLE.labels, strict=True))) if loop else TABLE
     expected = learn(define_model("cpu", "cpu", set()), examples, train_model=loop)
     device.set_device("cpu" if node == "cpu" else f"cuda:{gpu.index or 0}")
-    places, seen = tuple(map(devices.get, built.split())), set()
+    places = tuple(map(devices.get, built.split()))
+    seen = set()
     np.testing.assert_allclose(learn(define_model(*places, seen), examples, train_model=loop), expected, atol=1e-4)
     assert seen == {places if "gpu" in built else (devices[node],) * 2}
 

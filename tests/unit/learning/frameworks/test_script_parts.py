@@ -80,7 +80,8 @@ def test_steps_of_a_later_stage_count_but_not_those_of_an_optimizer_that_takes_t
 
 
 def test_examples_have_the_same_digests_in_any_container():
-    inputs, labels = torch.randn(6, 3), torch.arange(6)
+    inputs = torch.randn(6, 3)
+    labels = torch.arange(6)
     dataset = TensorDataset(inputs, labels)
     expected = digest_examples(inputs)[2:4]
     assert len(set(expected)) == 2

@@ -1,4 +1,4 @@
-"""Labels and outputs that are not one row of numbers give the figures of a plain computation."""
+"""Labels and outputs that are not one row of numbers give the metrics of a plain computation."""
 
 from functools import partial
 from importlib import import_module
@@ -41,7 +41,7 @@ def build_priced(loss, **options):
 
 
 def measure(arrange, labels, loss, metrics=(), batch_size=40):
-    """Return the figures and the advice for a model that only arranges its inputs."""
+    """Return the metrics and the advice for a model that only arranges its inputs."""
     task = TorchTask("t", partial(Heads, arrange), None, TrainSettings(batch_size=96), loss, metrics=metrics)
     examples = DatasetExamples(DataLoader(list(zip(ROWS, labels, strict=True)), batch_size))
     identity = np.eye(5, 4, dtype=np.float32).ravel()
@@ -52,10 +52,13 @@ def measure(arrange, labels, loss, metrics=(), batch_size=40):
 def test_a_dictionary_of_targets(is_selected):
     selected = Objective(add_losses, answers="classes", select=lambda *both: [each["kind"] for each in both])
     result = run_briefly(task=build_priced(selected) if is_selected else build_priced(add_losses, metrics=price_error))
+
     rows, labels = default_collate([PRICED[index] for index in result.test_set.indices])
-    outputs, last = result.model(rows), result.history[-1]
+    outputs = result.model(rows)
+    last = result.history[-1]
     assert last["loss"] == pytest.approx(add_losses(outputs, labels).item(), abs=1e-5)
     assert last["loss"] < result.history[0]["loss"] / 2
+
     accuracy = (outputs["kind"].argmax(1) == labels["kind"]).float().mean()
     name, value = ("accuracy", accuracy) if is_selected else ("price_error", price_error(outputs, labels))
     assert last[name] == pytest.approx(value.item(), abs=1e-5)
@@ -63,7 +66,8 @@ def test_a_dictionary_of_targets(is_selected):
 
 
 def test_the_gradients_of_examples_with_several_targets_add_up_to_a_step():
-    task, examples = build_priced(add_losses), DatasetExamples(PRICED[:4])
+    task = build_priced(add_losses)
+    examples = DatasetExamples(PRICED[:4])
     task.require_gradients()
     start = task.initial_vector(0)
     step = start - task.train(start, examples, TrainSettings(learning_rate=1), 0).vector
@@ -96,8 +100,10 @@ def test_each_image_has_its_own_number_of_boxes(batch_size):
     metrics = {"overlap": detection.IntersectionOverUnion(), "distance": distance}
     task = TorchTask("t", lambda: Detector(4, 4), lambda _: Splits(*[loader] * 3), loss=distance, metrics=metrics)
     result = run_briefly(task=task)
+
     images, labels = loader.collate_fn(items)
-    outputs, last = result.model(images), result.history[-1]
+    outputs = result.model(images)
+    last = result.history[-1]
     assert [last["loss"], last["distance"]] == pytest.approx([distance(outputs, labels).item()] * 2, abs=1e-5)
     assert last["overlap"] == pytest.approx(detection.IntersectionOverUnion()(outputs, labels)["iou"].item(), abs=1e-5)
     assert result.blocks[-1].header.metric / 1e6 == pytest.approx(result.history[-2]["overlap"], abs=1e-5)
@@ -112,30 +118,31 @@ def test_a_loss_that_compares_examples_gets_them_together(shape):
         return (risks.logcumsumexp(0) - risks)[events[order]].sum() / len(times)
 
     labels = [(row[0] > -1, row[1].exp()) for row in ROWS]
-    figures, _ = measure(lambda scores: scores.view(-1, *shape), labels, cox, batch_size=1)
-    assert figures["loss"] == pytest.approx(cox(ROWS, default_collate(labels)).item())
+    metrics, _ = measure(lambda scores: scores.view(-1, *shape), labels, cox, batch_size=1)
+    assert metrics["loss"] == pytest.approx(cox(ROWS, default_collate(labels)).item())
 
 
 @pytest.mark.parametrize("column", [0, 3])
 def test_a_mean_and_a_variance_are_compared_with_the_constant_answer(column):
-    loss, labels = nn.GaussianNLLLoss(), ROWS[:, column]
-    figures, advice = measure(lambda scores: (scores[:, :1], scores[:, 1:2].exp()), labels, loss)
-    assert figures["loss"] == pytest.approx(loss(ROWS[:, 0], labels, ROWS[:, 1].exp()).item(), abs=1e-5)
+    loss = nn.GaussianNLLLoss()
+    labels = ROWS[:, column]
+    metrics, advice = measure(lambda scores: (scores[:, :1], scores[:, 1:2].exp()), labels, loss)
+    assert metrics["loss"] == pytest.approx(loss(ROWS[:, 0], labels, ROWS[:, 1].exp()).item(), abs=1e-5)
     assert ("constant answer" in advice) == (column == 3)
 
 
 @pytest.mark.parametrize(("loss", "parts"), [(nn.CosineEmbeddingLoss(), 2), (functional.triplet_margin_loss, 3)])
 def test_losses_of_pairs_and_triplets(loss, parts):
     signs = ROWS[:, 0].sign()
-    figures, _ = measure(lambda scores: scores.unfold(1, 2, 1).unbind(1)[:parts], signs, loss)
+    metrics, _ = measure(lambda scores: scores.unfold(1, 2, 1).unbind(1)[:parts], signs, loss)
     third = signs if parts == 2 else ROWS[:, 2:]
-    assert figures["loss"] == pytest.approx(loss(ROWS[:, :2], ROWS[:, 1:3], third).item())
+    assert metrics["loss"] == pytest.approx(loss(ROWS[:, :2], ROWS[:, 1:3], third).item())
 
 
 def test_counts_are_compared_with_rates_and_not_their_logarithms():
     counts = ROWS[:, 0].exp().round()
-    figures, _ = measure(lambda scores: scores[:, 0], counts, nn.PoissonNLLLoss())
-    assert figures["r2"] == pytest.approx(r2_score(counts, ROWS[:, 0].exp()))
+    metrics, _ = measure(lambda scores: scores[:, 0], counts, nn.PoissonNLLLoss())
+    assert metrics["r2"] == pytest.approx(r2_score(counts, ROWS[:, 0].exp()))
 
 
 @pytest.mark.parametrize(

@@ -100,12 +100,14 @@ def test_same_inputs_give_same_bytes(name):
     examples = build_examples()
     task = build_task(name)
     start = task.initial_vector(3)
+
     torch.manual_seed(1)
     first = task.train(start, examples, SETTINGS, 9)
     torch.manual_seed(2)
     task.train(start, examples, SETTINGS, 10)
     second = task.train(start, examples, SETTINGS, 9)
     fresh = build_task(name).train(start, examples, SETTINGS, 9)
+
     assert first.vector.tobytes() == second.vector.tobytes() == fresh.vector.tobytes()
     assert first.loss == second.loss == fresh.loss
     assert task.train(start, examples, SETTINGS, 11).vector.tobytes() != first.vector.tobytes()
@@ -145,6 +147,7 @@ def test_thread_settings_of_the_process_do_not_matter():
     task = get_task("digits")
     part = task.load(DataSource()).train[:64]
     here = hashlib.sha256(task.train(task.initial_vector(0), part, task.default_settings, 1).vector).hexdigest()
+
     script = (
         "import hashlib, torch; from flobc.learning.frameworks.thread_limits import limit_threads;"
         "from flobc.learning.task_api.task import DataSource; from flobc.learning.tasks import get_task;"
@@ -213,7 +216,7 @@ def test_dropout_is_torchs_own_and_active_only_in_training():
         random.random,
     ],
 )
-def test_whatever_draws_is_seeded(draw):
+def test_every_kind_of_random_draw_is_seeded(draw):
     def run(seed):
         with own_randomness(seed):
             return torch.as_tensor(draw())
@@ -225,7 +228,7 @@ def test_whatever_draws_is_seeded(draw):
 
 
 def test_model_info_keeps_names_shapes_and_dtypes():
-    """BatchNorm's statistics travel with the weights; its counter is frozen and not in the vector."""
+    """BatchNorm's statistics are sent with the weights; its counter is frozen and not in the vector."""
     info = build_task("batch_norm").model_info()
     actual = [(tensor.name, tensor.shape, tensor.dtype, tensor.kind) for tensor in info.tensors]
     assert actual == [
@@ -255,7 +258,7 @@ def test_vector_round_trips_through_the_module():
     assert np.array_equal(replica.read(), vector)
 
 
-def test_batch_norm_statistics_travel_in_the_vector():
+def test_batch_norm_statistics_are_in_the_vector():
     task = build_task("batch_norm")
     places = {tensor.name: slice(start, stop) for tensor, start, stop in task.model_info().layout}
     start = task.initial_vector(0)
@@ -265,7 +268,7 @@ def test_batch_norm_statistics_travel_in_the_vector():
     assert np.all(result.vector[places["1.running_var"]] > 0.0)
 
 
-def test_a_buffer_that_is_assigned_anew_still_travels():
+def test_a_buffer_that_is_reassigned_stays_in_the_vector():
     class Counting(nn.Module):
         def __init__(self):
             super().__init__()
@@ -327,15 +330,18 @@ def test_invalid_models(model, message):
     ],
 )
 def test_optimizers_equal_those_of_torch(settings):
-    """Source: torch.optim.SGD and torch.optim.Adam are the reference."""
-    parameter, reference = torch.ones(50), nn.Parameter(torch.ones(50))
+    """torch.optim.SGD and torch.optim.Adam are the reference."""
+    parameter = torch.ones(50)
+    reference = nn.Parameter(torch.ones(50))
     gradient = torch.zeros(50)
+
     ours = build_optimizer([parameter], [gradient], settings)
     options = {"lr": settings.learning_rate, "weight_decay": settings.weight_decay}
     if settings.optimizer == "adam":
         theirs = torch.optim.Adam([reference], **options)
     else:
         theirs = torch.optim.SGD([reference], momentum=settings.momentum, **options)
+
     for step in range(10):
         drawn = torch.randn(50, generator=build_generator(step))
         gradient.copy_(drawn)
@@ -346,7 +352,7 @@ def test_optimizers_equal_those_of_torch(settings):
 
 
 def test_one_step_is_gradient_descent_with_a_proximal_pull():
-    """Source: FedProx eq. 2; the pull is zero at the anchor, so it shows from the second step on."""
+    """Reference: FedProx eq. 2; the pull is zero at the anchor, so it shows from the second step on."""
     examples = build_examples()
     task = TorchTask("linear", lambda: nn.Linear(6, 3), unavailable)
     start = task.initial_vector(0)
@@ -354,6 +360,7 @@ def test_one_step_is_gradient_descent_with_a_proximal_pull():
     far = task.train(start, examples, plain, 1).vector
     near = task.train(start, examples, replace(plain, proximal_mu=1.0), 1).vector
     assert np.linalg.norm(near - start) < 0.8 * np.linalg.norm(far - start)
+
     once = replace(plain, steps=1)
     assert np.array_equal(
         task.train(start, examples, once, 1).vector,
@@ -382,11 +389,13 @@ def test_evaluation_is_exact_over_several_batches():
     examples = build_examples(700)
     task = build_task("group_norm")
     vector = task.train(task.initial_vector(0), examples, SETTINGS, 1).vector
+
     replica = task._replica(vector, examples, 0)
     replica.module.eval()
     with torch.no_grad():
         outputs = replica.module(torch.from_numpy(examples.features))
     labels = torch.from_numpy(examples.labels)
+
     actual = task.evaluate(vector, examples)
     assert actual.loss == pytest.approx(float(functional.cross_entropy(outputs, labels)), rel=1e-5)
     assert actual.accuracy == pytest.approx(float((outputs.argmax(1) == labels).float().mean()))
@@ -408,6 +417,7 @@ def test_regression_and_own_objectives():
         loss=lambda outputs, labels: (outputs[:, 0] - labels).abs().mean(),
         correct=lambda outputs, labels: (outputs[:, 0] - labels).abs() < 0.5,
     )
+
     for loss in ("mse", near):
         task = TorchTask("regression", lambda: nn.Linear(3, 1), unavailable, settings, loss=loss)
         result = task.train(task.initial_vector(0), examples, settings, 1)
@@ -448,7 +458,7 @@ def test_a_vector_of_another_model_is_refused(vector):
 
 
 def test_the_papers_model_has_its_size():
-    """Source: 280 + 605,824 + 2,064 + 170 parameters of the published prototype."""
+    """Reference: 280 + 605,824 + 2,064 + 170 parameters of the published prototype."""
     assert get_task("mnist:cnn").model_info().size == 608_338
 
 
@@ -464,7 +474,8 @@ def test_resnet18_normalises_by_groups():
 @pytest.mark.parametrize("padding", [0, 1])
 def test_a_channels_last_convolution_equals_torchs(channels, padding):
     """Also where the examples are a slice of something larger."""
-    mine, torchs = ChannelsLastConv2d(channels, 4, 3, padding=padding), nn.Conv2d(channels, 4, 3, padding=padding)
+    mine = ChannelsLastConv2d(channels, 4, 3, padding=padding)
+    torchs = nn.Conv2d(channels, 4, 3, padding=padding)
     torchs.load_state_dict(mine.state_dict())
     features = torch.randn((2, channels, 9, 7), generator=build_generator(0))[..., :6]
     expected = torchs(features)
@@ -542,10 +553,12 @@ def test_mlp_of_no_hidden_layer_is_softmax_regression():
 
 def test_validators_judge_what_was_learnt_and_not_lagging_statistics():
     """After a few steps BatchNorm's running statistics are far from the data, and a better model answers worse."""
-    task, examples = build_task("batch_norm"), build_examples()
+    task = build_task("batch_norm")
+    examples = build_examples()
     far = Examples(examples.features * np.float32(50) + np.float32(400), examples.labels)
     start = task.initial_vector(0)
     learnt = task.train(start, far, SETTINGS, 1).vector
+
     before, after = task.judge_many([start, learnt], far)
     assert after.loss < before.loss
     assert task.judge_many([learnt], far)[0] == after  # nothing of the first call is left
@@ -587,7 +600,8 @@ def test_smaller_batches_of_evaluation_give_the_same_loss(monkeypatch):
         module.register_forward_pre_hook(lambda _, inputs: sizes.append(len(inputs[0])))
         return module
 
-    task, examples = TorchTask("wide", build, load_examples, SETTINGS), build_examples()
+    task = TorchTask("wide", build, load_examples, SETTINGS)
+    examples = build_examples()
     whole = task.evaluate(task.initial_vector(0), examples)
     monkeypatch.setattr("flobc.learning.frameworks.pytorch.batches.LARGE_MODEL", 10)
     parts = task.evaluate(task.initial_vector(0), examples)

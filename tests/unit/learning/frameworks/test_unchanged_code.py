@@ -197,13 +197,16 @@ class Alternating(nn.Module):
 @pytest.mark.parametrize(("name", "options"), [("SGD", {"momentum": 0.9}), ("Adam", {}), ("AdamW", {})])
 def test_weights_without_a_gradient_rest_as_in_torch(name, options, turns, dtype):
     task = TorchTask("own", lambda: Alternating(turns).to(dtype), None)
-    start, model = task.initial_vector(0), task.build_model()
+    start = task.initial_vector(0)
+    model = task.build_model()
     nn.utils.vector_to_parameters(torch.tensor(start, dtype=dtype), model.parameters())
     optimizer = getattr(torch.optim, name)(model.parameters(), 0.1, weight_decay=0.2, **options)
+
     for _ in range(5):
         optimizer.zero_grad()
         cross_entropy(model(torch.tensor(ROWS, dtype=dtype)), torch.tensor(TABLE.labels)).backward()
         optimizer.step()
+
     settings = TrainSettings(name.lower(), batch_size=8, epochs=5, weight_decay=0.2, **options)
     found = task.train_many([start] * 2, [TABLE] * 2, settings, [0, 0])[0].vector
     np.testing.assert_allclose(found, nn.utils.parameters_to_vector(model.parameters()).detach(), atol=1e-5)

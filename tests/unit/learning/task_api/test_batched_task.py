@@ -30,7 +30,8 @@ from flobc.learning.task_api.task import (
 )
 from flobc.learning.tasks.models import build_mlp, build_paper_cnn, build_small_cnn
 
-PIXELS, CLASSES = 16, 3
+PIXELS = 16
+CLASSES = 3
 CLOSE = {"rtol": 1e-3, "atol": 2e-5}
 
 
@@ -67,7 +68,7 @@ class Tied(nn.Module):
 
 
 class Peeking(nn.Module):
-    """Looks at a value on its way, which no pass over several models can."""
+    """Branches on a value, which a pass over several models cannot do."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -106,9 +107,10 @@ def build_shard(count: int, seed: int) -> Examples:
 
 
 def train_alone(
-    task: Task, vectors: list[Vector], shards: list[Examples], how: TrainSettings, seeds: list[int]
+    task: Task, vectors: list[Vector], shards: list[Examples], training: TrainSettings, seeds: list[int]
 ) -> list[TrainResult]:
-    return [task.train(*each, how, seed) for each, seed in zip(zip(vectors, shards, strict=True), seeds, strict=True)]
+    trainings = zip(vectors, shards, seeds, strict=True)
+    return [task.train(vector, shard, training, seed) for vector, shard, seed in trainings]
 
 
 def require_alike(found: list[TrainResult], wanted: list[TrainResult]) -> None:
@@ -126,7 +128,7 @@ def draw_vectors(task: Task, count: int) -> list[Vector]:
 
 @pytest.mark.parametrize("name", TASKS)
 def test_a_task_says_which_models_it_prefers_many_of(name: str) -> None:
-    """Not those with state beside the weights, with randomness, with a look at values, or large ones."""
+    """Not those with state beside the weights, with randomness, with branches on values, or large ones."""
     assert has_capability(TASKS[name], BatchedTask)
     assert prefers_many(TASKS[name], build_shard(8, 0)) == (name in TOGETHER)
 
@@ -134,14 +136,20 @@ def test_a_task_says_which_models_it_prefers_many_of(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", TASKS)
 def test_many_at_once_are_trained_as_one_by_one(name: str) -> None:
-    task, counts = TASKS[name], [20, 33, 7, 33]
-    shards, vectors = [build_shard(count, seed) for seed, count in enumerate(counts)], draw_vectors(task, len(counts))
-    how = TrainSettings(learning_rate=0.05, momentum=0.5, batch_size=8, epochs=2, proximal_mu=0.1, weight_decay=0.01)
+    task = TASKS[name]
+    counts = [20, 33, 7, 33]
+    shards = [build_shard(count, seed) for seed, count in enumerate(counts)]
+    vectors = draw_vectors(task, len(counts))
+    training = TrainSettings(
+        learning_rate=0.05, momentum=0.5, batch_size=8, epochs=2, proximal_mu=0.1, weight_decay=0.01
+    )
+
     before = [vector.copy() for vector in vectors]
-    actual = train_many(task, vectors, shards, how, [4, 3, 2, 1])
-    require_alike(actual, train_alone(task, vectors, shards, how, [4, 3, 2, 1]))
+    actual = train_many(task, vectors, shards, training, [4, 3, 2, 1])
+    require_alike(actual, train_alone(task, vectors, shards, training, [4, 3, 2, 1]))
     assert all(np.array_equal(one, other) for one, other in zip(vectors, before, strict=True))
-    again = train_many(task, vectors, shards, how, [4, 3, 2, 1])
+
+    again = train_many(task, vectors, shards, training, [4, 3, 2, 1])
     assert [result.vector.tobytes() for result in again] == [result.vector.tobytes() for result in actual]
 
 
@@ -179,11 +187,12 @@ def test_a_larger_perceptron_takes_the_steps_of_plain_sgd(
     task = TorchTask("wide", lambda: Wide(middle), unavailable)
     shards = [build_shard(count, seed) for seed, count in enumerate(counts)]
     vectors = draw_vectors(task, len(counts))
-    how = TrainSettings(learning_rate=0.1, batch_size=8, epochs=2)
-    wanted = train_alone(task, vectors, shards, how, counts)
+    training = TrainSettings(learning_rate=0.1, batch_size=8, epochs=2)
+
+    wanted = train_alone(task, vectors, shards, training, counts)
     if is_stacked:
         monkeypatch.setattr(task, "train", None)
-    require_alike(train_many(task, vectors, shards, how, counts), wanted)
+    require_alike(train_many(task, vectors, shards, training, counts), wanted)
 
 
 @pytest.mark.parametrize("setting", ["momentum", "weight_decay", "proximal_mu", "clip_norm"])
@@ -192,8 +201,10 @@ def test_a_perceptron_obeys_each_addition_to_sgd(setting: str, width: int) -> No
     task = TorchTask("perceptron", lambda: build_mlp(PIXELS, (width,), CLASSES), unavailable)
     shards = [build_shard(16, seed) for seed in range(3)]
     vectors = draw_vectors(task, 3)
-    how = TrainSettings(batch_size=8, **{setting: 0.3})  # type: ignore[arg-type]
-    require_alike(train_many(task, vectors, shards, how, [1, 2, 3]), train_alone(task, vectors, shards, how, [1, 2, 3]))
+    training = TrainSettings(batch_size=8, **{setting: 0.3})  # type: ignore[arg-type]
+    require_alike(
+        train_many(task, vectors, shards, training, [1, 2, 3]), train_alone(task, vectors, shards, training, [1, 2, 3])
+    )
 
 
 def test_a_perceptrons_hook_counts_although_it_changes_nothing_at_first() -> None:
@@ -203,9 +214,12 @@ def test_a_perceptrons_hook_counts_although_it_changes_nothing_at_first() -> Non
         return module
 
     task = TorchTask("hooked", build, unavailable)
-    shards, vectors = [build_shard(16, seed) for seed in range(2)], draw_vectors(task, 2)
-    how = TrainSettings(learning_rate=2.0, batch_size=8, epochs=3)
-    require_alike(train_many(task, vectors, shards, how, [1, 2]), train_alone(task, vectors, shards, how, [1, 2]))
+    shards = [build_shard(16, seed) for seed in range(2)]
+    vectors = draw_vectors(task, 2)
+    training = TrainSettings(learning_rate=2.0, batch_size=8, epochs=3)
+    require_alike(
+        train_many(task, vectors, shards, training, [1, 2]), train_alone(task, vectors, shards, training, [1, 2])
+    )
 
 
 @settings(max_examples=settings().max_examples // 6)
@@ -221,17 +235,20 @@ def test_shards_of_any_lengths(
 ) -> None:
     """Shorter shards end earlier, last batches are shorter: no model sees another batch than it would alone."""
     task = TASKS[name]
-    how = TrainSettings(
+    training = TrainSettings(
         optimizer=optimizer,  # type: ignore[arg-type]
         learning_rate=0.02 if optimizer == "sgd" else 0.0005,
         batch_size=batch_size,
         epochs=passes[0],
         steps=passes[1],
     )
+
     shards = [build_shard(count, seed) for seed, count in enumerate(counts)]
-    vectors, seeds = draw_vectors(task, len(counts)), list(range(len(counts)))
-    actual = train_many(task, vectors, shards, how, seeds)
-    wanted = train_alone(task, vectors, shards, how, seeds)
+    vectors = draw_vectors(task, len(counts))
+    seeds = list(range(len(counts)))
+    actual = train_many(task, vectors, shards, training, seeds)
+    wanted = train_alone(task, vectors, shards, training, seeds)
+
     for one, other in zip(actual, wanted, strict=True):
         # Adam turns a gradient that is nothing but rounding into a whole step, so a few values may differ by some.
         far = np.abs(one.vector - other.vector) > 2e-5
@@ -269,33 +286,40 @@ def test_large_examples_are_scored_in_small_batches_by_many_models_too() -> None
     assert lengths == [4, 4, 2]
 
 
-def test_one_that_diverges_spoils_no_other() -> None:
-    task, shards = TASKS["mlp"], [build_shard(20, 0), build_shard(20, 1)]
-    wild, tame = np.full_like(task.initial_vector(0), np.inf), task.initial_vector(1)
-    actual = train_many(task, [wild, tame], shards, TrainSettings(), [0, 1])
+def test_a_diverged_model_does_not_affect_the_others() -> None:
+    task = TASKS["mlp"]
+    shards = [build_shard(20, 0), build_shard(20, 1)]
+    diverged = np.full_like(task.initial_vector(0), np.inf)
+    finite = task.initial_vector(1)
+    actual = train_many(task, [diverged, finite], shards, TrainSettings(), [0, 1])
     assert not np.isfinite(actual[0].vector).all()
-    np.testing.assert_allclose(actual[1].vector, task.train(tame, shards[1], TrainSettings(), 1).vector, **CLOSE)  # type: ignore[arg-type]
+    np.testing.assert_allclose(actual[1].vector, task.train(finite, shards[1], TrainSettings(), 1).vector, **CLOSE)  # type: ignore[arg-type]
 
 
-def test_a_loss_of_ones_own() -> None:
+def test_a_custom_loss() -> None:
     own = Objective(
         lambda outputs, labels: (outputs[:, 0] - labels).square().mean(), lambda outputs, labels: labels == 0
     )
     task = TorchTask("own", TOGETHER["mlp"], unavailable, loss=own)
-    shards, vectors = [build_shard(9, 0), build_shard(12, 1)], draw_vectors(task, 2)
+    shards = [build_shard(9, 0), build_shard(12, 1)]
+    vectors = draw_vectors(task, 2)
     assert prefers_many(task, shards[0])
-    how = TrainSettings(learning_rate=0.01, batch_size=4)
-    require_alike(train_many(task, vectors, shards, how, [0, 1]), train_alone(task, vectors, shards, how, [0, 1]))
+    training = TrainSettings(learning_rate=0.01, batch_size=4)
+    require_alike(
+        train_many(task, vectors, shards, training, [0, 1]), train_alone(task, vectors, shards, training, [0, 1])
+    )
 
 
-def test_a_task_that_knows_only_one_is_asked_one_by_one() -> None:
+def test_a_task_without_batching_is_called_once_per_model() -> None:
     splits = numpy_task.load(DataSource())
-    shards, vectors = [splits.train[:50], splits.train[50:]], draw_vectors(numpy_task, 2)
+    shards = [splits.train[:50], splits.train[50:]]
+    vectors = draw_vectors(numpy_task, 2)
     assert not has_capability(numpy_task, BatchedTask)
     assert not prefers_many(numpy_task, splits.train)
-    how = numpy_task.default_settings
-    actual = train_many(numpy_task, vectors, shards, how, [1, 2])
-    wanted = train_alone(numpy_task, vectors, shards, how, [1, 2])
+
+    training = numpy_task.default_settings
+    actual = train_many(numpy_task, vectors, shards, training, [1, 2])
+    wanted = train_alone(numpy_task, vectors, shards, training, [1, 2])
     assert [result.vector.tobytes() for result in actual] == [result.vector.tobytes() for result in wanted]
     scored: list[Evaluation] = evaluate_many(numpy_task, vectors, splits.test)
     assert scored == [numpy_task.evaluate(vector, splits.test) for vector in vectors]
@@ -310,7 +334,8 @@ def test_shipped_networks_that_gain_nothing_are_left_alone() -> None:
 
 
 def test_invalid_examples_are_named() -> None:
-    task, shard = TASKS["mlp"], build_shard(8, 0)
+    task = TASKS["mlp"]
+    shard = build_shard(8, 0)
     task.prefers_many(shard)
     wrong = dataclasses.replace(shard, labels=shard.labels + 99)
     vectors = draw_vectors(task, 2)
@@ -318,6 +343,6 @@ def test_invalid_examples_are_named() -> None:
         train_many(task, vectors, [shard, wrong], TrainSettings(), [0, 1])
     with pytest.raises(DataError, match="labels"):
         evaluate_many(task, vectors, wrong)
-    assert prefers_many(task, shard), "what somebody's examples are like says nothing of the model"
+    assert prefers_many(task, shard), "one shard's wrong examples must not switch batching off"
     with pytest.raises(UsageError, match="float32 vector of"):
         train_many(task, [vectors[0], vectors[1][:-1]], [shard, shard], TrainSettings(), [0, 1])

@@ -110,6 +110,7 @@ def test_an_evaluation_gets_only_the_states_of_trainings_that_have_ended_in_virt
 
     monkeypatch.setattr(Trainers, "send", count_and_send)
     run(task=task, trainers=6, validators=1, rounds=5, workers=1, sync="bap")
+
     assert len(task.seen) == 4
     assert any(len(set(published)) > 1 for _, published in task.seen)
     assert [stored for stored, _ in task.seen] == [published for _, published in task.seen]
@@ -119,6 +120,7 @@ def test_a_training_starts_from_the_stored_layers():
     task = build_task()
     examples = load_opposite_sites(None).train
     vector = task.initial_vector(0)
+
     first, state = task.train_with_state(vector, examples, SETTINGS, 0, b"")
     assert not np.array_equal(task.train_with_state(vector, examples, SETTINGS, 0, state)[0].vector, first.vector)
     with pytest.raises(DataError, match="local layers do not fit"):

@@ -76,6 +76,7 @@ def test_a_graph_gives_the_results_of_the_nodes_in_each_mask(changed):
     plain = TorchTask("rows", lambda: nn.Linear(4, 2), lambda _: Splits(rows[:100], rows[100:200], rows[200:]))
     start = task.initial_vector(0)
     settings = TrainSettings(batch_size=100)
+
     trained = task.train(start, splits.train, settings, 0).vector
     assert trained == pytest.approx(plain.train(start, rows[:100], settings, 0).vector, abs=1e-6)
     assert task.measure(trained, splits.validation) == pytest.approx(plain.measure(trained, rows[100:200]))
@@ -106,6 +107,7 @@ def test_a_dictionary_gives_the_results_of_a_graph():
     items = [(graph, graph.pop("y"))]
     other = TorchTask("entries", lambda: Entries(4, 2), lambda _: Splits(items, items, items))
     parts = other.load(DataSource())
+
     start = task.initial_vector(0)
     trained = other.train(start, parts.train, TrainSettings(), 0).vector
     assert trained == pytest.approx(task.train(start, splits.train, TrainSettings(), 0).vector, abs=1e-6)

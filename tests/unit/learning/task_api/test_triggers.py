@@ -32,15 +32,15 @@ def test_a_large_shard_gives_a_small_probe():
 
 
 @pytest.mark.parametrize(
-    ("labels", "mark", "said"),
+    ("labels", "mark", "message"),
     [
         ([0.5, 1.5], MARK, "needs one class number per example"),
         ([0, 1], lambda _: None, "returns nothing"),
         ([0, 1], lambda features: features[:, 7], "cannot be used .IndexError"),
     ],
 )
-def test_invalid_trigger(labels, mark, said):
-    with pytest.raises(UsageError, match=said):
+def test_invalid_trigger(labels, mark, message):
+    with pytest.raises(UsageError, match=message):
         build(labels, mark)
 
 
