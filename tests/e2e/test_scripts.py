@@ -250,6 +250,7 @@ def test_a_script_that_stops_gives_one_sentence_and_its_log_and_starts_again(end
     result = run(task=name, rounds=4, steps=4, **ALONE)
 
     (sentence,) = (message for message in caplog.messages if "has stopped" in message)
+    assert sentence.startswith("train.py on training shard 0 has stopped")
     assert cause in sentence
     assert "last words" in Path(re.search(r"its log is (\S+)\. ", sentence)[1]).read_text()
     assert [row["accepted"] for row in result.history] == [1] * 4
@@ -270,6 +271,7 @@ def test_a_finished_site_only_validates_and_the_chain_ends_with_too_few_trainers
     assert [ending[:2] for ending in read_endings()] == [["trainer", "0"], ["trainer", "1"]][: 3 - minimum]
     assert [each.cause for each in result.list_notices() if each.kind == "absent"] == ["finished"] * (2 - minimum)
     assert caplog.text.count("learning rates differ") == caplog.text.count("differ in round 2") == 1
+    assert re.search(r"differ in round 2 \(\S+ on shard 0, \S+ on shard 1\)", caplog.text)
     assert "starts again" not in caplog.text
 
     with closing(open_chain(Path("run"))) as reader:
@@ -323,7 +325,7 @@ def test_a_site_recovers_from_a_bad_batch_and_one_with_only_bad_batches_is_not_c
     result = run(task=write(each=each), rounds=2, steps=4, validators=1)
 
     assert [row["accepted"] for row in result.history] == [1, 1]
-    assert caplog.text.count("trainer 0 gave weights that are not finite") == 1
+    assert caplog.text.count("training shard 0 gave weights that are not finite") == 1
     assert [each.cause for each in result.list_notices() if each.kind == "absent"] == ["failed"]
 
 
@@ -334,7 +336,7 @@ def test_a_script_that_hangs_is_reported_and_starts_again(open_task, monkeypatch
     with ThreadPoolExecutor(1) as pool:
         training = pool.submit(task.train, first, splits.train, STEPS, 0)
         try:
-            wait_until(lambda: "trainer 0 has not answered" in " ".join(task.list_stopped()))
+            wait_until(lambda: "training shard 0 has not answered" in " ".join(task.list_stopped()))
         finally:
             Path("held").unlink()
     assert not task.list_stopped()
@@ -377,7 +379,7 @@ def test_the_wrappers_of_compiled_modules_are_in_no_name(open_task):
             "model[0].bias.mul_(0.9 if step > 5 else 1)",
             "changes 0.bias, which was frozen",
         ),
-        ("model[0].requires_grad_(False).bias.add_(role == 'trainer')", "", "tensor 0.bias in train.py of trainer 0"),
+        ("model[0].requires_grad_(False).bias.add_(role == 'trainer')", "", "tensor 0.bias in train.py on training shard 0"),
         ("", "if step: optimizer.state[model[0].weight]['slow'] = model[0].weight.data + 0", "own copy.*slow"),
     ],
 )
@@ -521,7 +523,7 @@ words = tokenizers.Tokenizer(tokenizers.models.WordLevel({"?": 0, role: 1}, "?")
 options["tokenizer"] = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="?")
 """
     task, splits, first = open_task(write(before))
-    with pytest.raises(UsageError, match=r"file tokenizer\.json of train\.py of trainer 0 differs"):
+    with pytest.raises(UsageError, match=r"file tokenizer\.json of train\.py on training shard 0 differs"):
         task.train(first, splits.train, STEPS, 0)
 
 

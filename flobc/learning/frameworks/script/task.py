@@ -455,7 +455,7 @@ class ScriptTask:
         for node in list(self._nodes.values()):
             if node.rate is not None and node.rate[0] == number:
                 rates[node.index] = node.rate[1]
-        listed = ", ".join(f"{rate:.3g} at trainer {index}" for index, rate in sorted(rates.items()))
+        listed = ", ".join(f"{rate:.3g} on shard {index}" for index, rate in sorted(rates.items()))
         logger.info("learning rate in round %d: %s", number, listed)
 
         if max(rates.values()) > _RATE_FACTOR * min(rates.values()) and not self._have_rates_differed:
@@ -616,7 +616,9 @@ class ScriptTask:
         return self._get_node(*self._own)
 
     def _name_node(self, node: _Node) -> str:
-        return f"{self.name} of {node.role} {node.index}"
+        """Return what messages call a node's script. A task knows only the node's shard, not its name on the chain."""
+        part = "training" if node.role == "trainer" else "validation"
+        return f"{self.name} on {part} shard {node.index}"
 
     @contextmanager
     def _asking(self, node: _Node, request: Request, vector: Vector) -> Iterator[tuple[ScriptProcess, Reply]]:
