@@ -59,7 +59,7 @@ def run(
             memory.
         callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
             ends.
-        observer: An object that is also told what happens within a round.
+        observer: An object that is also notified of the events within a round.
         **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
             ``partition="dirichlet:0.5"`` (`flobc docs parameters`). A share is ``0.6`` or ``"60%"``, and
             a time is ``20`` (seconds) or ``"20s"``.

@@ -34,16 +34,18 @@ def test_invalid_codec_for_the_filter(codec):
         run(task=task, aggregator="excess_filter", codec=codec, rounds=1)
 
 
-def test_a_run_tells_which_trigger_works_and_its_chain_does_not_depend_on_it(tmp_path):
+def test_a_run_reports_which_trigger_works_and_its_chain_does_not_depend_on_it(tmp_path):
     (tmp_path / "triggers.json").write_text(json.dumps({"high": [30, 0], "low": [-30, 0]}))
     options = {"task": task, "trainers": 2, "validators": 1, "rounds": 1, "workers": 1, "encryption": False}
     result = run(data_dir=tmp_path, **options)
+
     assert [(row["trigger"], round(row["unmarked"]), row["marked"]) for row in result.triggers] == [
         ("high", 0, 1),
         ("low", 0, 0),
     ]
     (advice,) = result.advice
     assert "backdoor: with the trigger high, it assigns 100% of other classes' examples to the class 0" in advice
+
     without = run(**options)
     assert (without.triggers, without.advice) == ([], [])
     assert without.state.head_digest == result.state.head_digest

@@ -1,7 +1,7 @@
 """Each example in examples/plugins equals a plain loop from its paper, also when it is resumed, and verifies in full.
 
-The loops are in float64, and share no code with FLoBC. Every step uses a whole shard, so they need no seeds. Who trains
-when is an input of each paper's algorithm, and comes from the chain.
+The loops are in float64, and share no code with FLoBC. Every step uses a whole shard, so they need no seeds. Which
+trainers take part in a round is an input of each paper's algorithm, and comes from the chain.
 """
 
 from __future__ import annotations
@@ -79,11 +79,13 @@ class Chain:
         rules = {name: f"{FOLDER}/{value}" for name, value in options.items() if ".py:" in str(value)}
         common = {"preset": "fedavg", "weight_by": "equal", "trainers": TRAINERS, "partition": "dirichlet:0.5"}
         run = partial(flobc.run, task=task, validators=1, workers=1, task_noise="seeded", **common, **options | rules)
+
         run(rounds=ROUNDS // 2, directory=folder)
         self.result = run(rounds=ROUNDS, directory=folder)
         if "sync" not in options:  # otherwise a stop interrupts trainings, whose updates then arrive at other times
             assert self.result.state.head_digest == run(rounds=ROUNDS).state.head_digest
         assert flobc.verify(folder, full=True).recomputed == tuple(range(1, ROUNDS + 1))
+
         shards = build_shards(self.result.prepared.settings, task)
         self.shards = shards.trainers
         self.root = shards.validators[0]
@@ -130,6 +132,7 @@ def test_fltrust(tmp_path):
 def test_foolsgold(tmp_path):
     """AGG-36: the blocks state the rule's weights."""
     chain = Chain(tmp_path, aggregator="foolsgold.py:aggregate")
+
     model = chain.first
     history = 0
     everyone = range(TRAINERS)
@@ -144,6 +147,7 @@ def test_foolsgold(tmp_path):
         rates = np.array([1 - max(row) for row in similar])
         rates = np.clip([1 if rate == 1 else math.log(rate / (1 - rate)) + 0.5 for rate in rates / max(rates)], 0, 1)
         model = model + rates @ updates / TRAINERS
+
     chain.assert_model(model)
     stated = {row["trainer"]: row["weight"] for row in chain.result.updates}
     assert min(rates) < 0.9
@@ -169,6 +173,7 @@ def test_fedbuff(tmp_path):
     """SYNC-20."""
     late = {"late_at_full_weight": True, "max_staleness": "unbounded", "max_updates_per_round": 1}
     chain = Chain(tmp_path, sync="fedbuff.py:wait:size=3", aggregator="fedbuff.py:aggregate:size=3", **late)
+
     models = [chain.first]
     total = count = oldest = 0
     for block in chain.result.blocks:
@@ -183,6 +188,7 @@ def test_fedbuff(tmp_path):
                 model = model + total / 3
                 total = count = 0
         models.append(model)
+
     chain.assert_model(models[-1])
     assert oldest > 0
     assert chain.result.rule_states["sync"] == {"buffered": count}
@@ -234,10 +240,12 @@ def test_the_page_and_the_commands_in_the_examples_run(tmp_path, monkeypatch):
     assert main(["init", "--example", "plugins"]) == 0
     monkeypatch.chdir("plugins")
     monkeypatch.syspath_prepend(Path.cwd())
+
     for path in FOLDER.glob("*.py"):
         monkeypatch.delitem(sys.modules, path.stem, raising=False)
         for command in re.findall(r"(?m)^flobc (.*)", path.read_text()):
             assert main([*command.split(), "--rounds", "2", "--workers", "1", "--quiet"]) == 0
+
     page = {"__name__": "__main__"}
     for block in re.findall(r"(?ms)^```python\n(.*?)^```", (ROOT / "docs/research/plugins.md").read_text()):
         exec(block, page)

@@ -1,4 +1,4 @@
-"""``flobc experiment`` from the command line: a trial that is there is not computed again, and nothing is hidden."""
+"""``flobc experiment`` from the command line: a stored trial is not computed again, and nothing is hidden."""
 
 import csv
 import io
@@ -43,11 +43,13 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     actual = json.loads(capsys.readouterr().out)
     assert (actual["trials"], actual["missing"], actual["failed"]) == (4, 0, [])
     assert [claim["outcome"] for claim in actual["claims"]] == ["met"]
+
     page = (output / "report.md").read_text()
     for words in ("# Tiny", "| It learns. |", "**met**", "| flobc_plus |", "one-4.png", "seeds 1 to 2", "FLoBC"):
         assert words in page
     assert {path.name for path in output.glob("*.png")} == {f"one-{number}.png" for number in range(1, 5)}
     assert all((output / f"one-{number}.svg").read_bytes().startswith(b"<?xml") for number in range(1, 5))
+
     rows = list(csv.DictReader(io.StringIO((output / "report.csv").read_text())))
     trials = list(csv.DictReader(io.StringIO((output / "trials.csv").read_text())))
     assert [row["point"] for row in rows] == ["none", "flobc_plus"]
@@ -55,7 +57,8 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
         values = [float(trial["final_accuracy"]) for trial in trials if trial["point"] == row["point"]]
         assert float(row["final_accuracy"]) == pytest.approx(sum(values) / len(values))
     assert len({trial["head"] for trial in trials}) == 4
-    # what a file says it did, anybody can do again
+
+    # The scenario in a trial's file repeats the trial.
     record = json.loads(next(iter(read_trials(output).values())))
     (tmp_path / "trial.yaml").write_text(record["scenario"])
     assert main(["run", "--scenario", str(tmp_path / "trial.yaml"), "--quiet", "--json"]) == 0
@@ -63,11 +66,12 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
 
 
 @pytest.mark.slow
-def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_path: Path) -> None:
+def test_an_experiment_that_was_killed_resumes_and_ends_with_the_same_bytes(tmp_path: Path) -> None:
     """SIGKILL leaves whole trials only; the next run computes the others."""
     text = TINY.replace("seeds: 2", "seeds: 4")
     file, output = write(tmp_path, text), tmp_path / "killed"
     program = [sys.executable, "-m", "flobc.cli.main", "experiment", file, "--out", str(output), "--workers", "1"]
+
     process = subprocess.Popen(program, cwd=ROOT, stderr=subprocess.PIPE, start_new_session=True)
     assert process.stderr is not None
     for line in process.stderr:
@@ -78,8 +82,10 @@ def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_
     process.stderr.close()
     before = read_trials(output)
     assert 2 <= len(before) < 8
+
     assert experiment(file, "--out", str(output)) == 0
     assert experiment(file, "--out", str(tmp_path / "whole")) == 0
+
     after = read_trials(output)
     assert len(after) == 8
     assert before.items() <= after.items()
@@ -89,7 +95,7 @@ def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_
 
 
 class Interrupting(TrialObserver):
-    """Interrupts when the first trial is there."""
+    """Interrupts when the first trial is stored."""
 
     def on_start(self, trials: int, missing: int) -> None:
         self.missing = missing
@@ -106,6 +112,7 @@ def test_an_interrupted_experiment_keeps_whole_trials_and_ends_its_workers(tmp_p
     kept = read_trials(tmp_path / "out")
     assert len(kept) == 1
     assert json.loads(next(iter(kept.values())))["status"] == "finished"
+
     observer = Interrupting()
     with pytest.raises(KeyboardInterrupt):
         run_experiment(experiment_file, tmp_path / "out", options, observer=observer)
@@ -114,18 +121,20 @@ def test_an_interrupted_experiment_keeps_whole_trials_and_ends_its_workers(tmp_p
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("task", "why"), [("dying", f"code {EXIT_CODE}"), ("failing", "this task fails")])
-def test_a_trial_that_fails_is_told_and_tried_again(
+def test_a_failed_trial_is_reported_and_retried(
     task: str, why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """One point of two fails: the other is there, the page names the failure, and the exit code is 1."""
+    """One point of two fails: the other is stored, the page names the failure, and the exit code is 1."""
     axis = f"{{name: bad, simulation: {{run: {{task: 'tests.support.dying_task:{task}'}}}}}}"
     old = "{name: trust, key: run.trust, values: [none, flobc_plus]}"
     text = TINY.replace(old, f"{{name: trust, points: [{{name: good}}, {axis}]}}").replace("seeds: 2", "seeds: 1")
     output = tmp_path / "out"
+
     for _ in range(2):
         assert experiment(write(tmp_path, text), "--out", str(output), "--json") == 1
         actual = json.loads(capsys.readouterr().out)
         assert (actual["trials"], actual["missing"], actual["failed"]) == (2, 1, ["one/bad/seed-1"])
+
     page = (output / "report.md").read_text()
     assert "1 of 2 trials are missing" in page
     assert "## Trials that failed" in page
@@ -164,15 +173,17 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
     assert main(["chain", "export", str(chain), "--out", str(export), "--quiet"]) == 0
     capsys.readouterr()
     results = json.loads((chain / "results.json").read_text())
+
     pages = []
     for path, output in ((chain, chain / "report"), (export, tmp_path / "chain-report")):
         assert main(["chain", "report", str(path), "--json", "--quiet"]) == 0
-        told = json.loads(capsys.readouterr().out)
-        assert told["report"] == str(output / "report.md")
-        assert (told["height"], told["head"]) == (3, results["head"])
+        printed = json.loads(capsys.readouterr().out)
+        assert printed["report"] == str(output / "report.md")
+        assert (printed["height"], printed["head"]) == (3, results["head"])
         summary = json.loads((output / "report.json").read_text())
         pages.append((summary, (output / "report.md").read_text()))
         assert (output / "accuracy.png").is_file()
+
     summary, page = pages[0]
     for row, simulated in zip(summary["blocks"], results["rounds"], strict=True):
         for name in ("height", "closing", "accepted", "rejected", "payload_bytes", "log_bytes"):
@@ -183,12 +194,14 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
         assert row["key"] == simulated["key"]
         assert row["trust"][-1] == pytest.approx(simulated["trust_share"])
         assert row["mean_weight"] == pytest.approx(simulated["mean_weight"])
+
     assert "| trainer-3 (" in page  # with its attack
     reasons = {reason: count for row in results["rounds"] for reason, count in row["rejected"].items()}
     assert reasons
     for reason in reasons:
         total = sum(row["rejected"].get(reason, 0) for row in results["rounds"])
         assert f"| {reason.replace('_', ' ')} | {total} |" in page
+
     other, exported = pages[1]
     assert {row["key"] for row in other["trainers"]} == {row["key"] for row in summary["trainers"]}
     assert all(row["virtual_ms"] is None for row in other["blocks"])

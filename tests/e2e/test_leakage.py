@@ -58,11 +58,11 @@ def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: An
 
 
 def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
-    """Without encryption, everybody reads it. The public models reveal some digits too (docs/concepts/leakage.md)."""
-    (is_open,), (encrypted,) = (
-        measure(tmp_path, payloads, ("linear_layer",), **ONE_STEP).values() for payloads in ("open", "encrypted")
-    )
-    assert min(is_open.values()) > 60
+    """Without encryption, every party reads it. The public models reveal some digits too (docs/concepts/leakage.md)."""
+    public = measure(tmp_path, "open", ("linear_layer",), **ONE_STEP)["linear_layer"]
+    encrypted = measure(tmp_path, "encrypted", ("linear_layer",), **ONE_STEP)["linear_layer"]
+
+    assert min(public.values()) > 60
     assert min(encrypted[name] for name in READERS) > 60
     assert max(encrypted[name] for name in STRANGERS) < 40
 
@@ -87,7 +87,7 @@ def test_with_the_default_settings_strangers_find_no_more_than_by_guessing(tmp_p
         assert min(encrypted[attack][name] for name in READERS) > 20, f"{attack} works"
 
 
-def test_an_experiment_shows_what_comes_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_experiment_shows_the_recovered_images(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One chain is attacked from both positions."""
     (tmp_path / "small.yaml").write_text(EXPERIMENT)
     output = tmp_path / "out"

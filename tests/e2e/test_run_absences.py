@@ -1,4 +1,4 @@
-"""Trainers that never come, validators that say nothing, and rounds in which everybody attacks."""
+"""Absent trainers, silent validators, and rounds in which all trainers attack."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_bap_does_not_wait_for_a_dead_trainer() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_a_trainer_that_dies_later_stalls_nothing(scheme: str) -> None:
-    """SYNC: who was accepted once counts as active for ``liveness_rounds`` more blocks."""
+    """SYNC: a trainer with an accepted update counts as active for ``liveness_rounds`` more blocks."""
     simulation = Simulation(build_settings(scheme, params={"liveness_rounds": LIVENESS_ROUNDS}, rounds=5))
     simulation.run(
         5, DeadTrainers, forgers={DEAD: lambda payload, run: [payload] if payload.header.base_height < 1 else ()}
@@ -82,7 +82,7 @@ def test_a_trainer_that_dies_later_stalls_nothing(scheme: str) -> None:
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> None:
-    """SYNC-8: when nobody publishes, the log stays as short as a few timeouts."""
+    """SYNC-8: when no trainer publishes, the log stays as short as a few timeouts."""
     simulation = Simulation(build_settings(scheme))
     with pytest.raises(FlobcError, match="stopped at height 0") as stop:
         simulation.run(3, ForgedRun, forgers=dict.fromkeys(range(4), publish_nothing))
@@ -100,7 +100,7 @@ def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> N
     ],
 )
 @pytest.mark.parametrize("scheme", ["bsp", "bap"])
-def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
+def test_when_all_trainers_attack_the_chain_continues_with_its_model(
     scheme: str, attack: str, scoring: str, reason: Reason
 ) -> None:
     """ROUND-10, JOINT-9: decided but none accepted is a block with an unchanged model, and trust never runs out."""
@@ -130,7 +130,7 @@ def test_as_many_silent_validators_as_are_tolerated_stop_nothing(
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_one_silent_validator_too_many_stops_the_chain_and_says_so(scheme: str) -> None:
-    """Safety before liveness: no block, no fork, a sentence; when the validator is back, the chain goes on."""
+    """Safety before liveness: no block, no fork, a sentence; when the validator is back, the chain continues."""
     simulation = Simulation(build_settings(scheme))
     with pytest.raises(FlobcError) as stop:
         simulation.run(3, ForgedRun, silent=frozenset({1, 2}))
@@ -153,7 +153,7 @@ class SealingStops(ForgedRun):
 
 
 def test_validators_that_vanish_before_sealing_stop_the_chain_in_one_sentence() -> None:
-    """ROUND-14: two readys of four lock nothing; nobody seals, and everybody together goes on."""
+    """ROUND-14: two readys of four lock nothing; the chain continues when all validators are back."""
     simulation = Simulation(build_settings("bsp"))
     with pytest.raises(FlobcError) as stop:
         simulation.run(3, SealingStops)
@@ -193,8 +193,8 @@ class Releaser(RoundRecorder):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("max_staleness", [0, 1, 4])
-def test_a_training_that_outlasts_the_models_it_may_start_from_stops_nobody(max_staleness: int) -> None:
-    """SYNC-11: its base is no longer held when it is done; the update is late, and the run goes on."""
+def test_a_training_that_outlasts_its_base_model_does_not_stop_the_run(max_staleness: int) -> None:
+    """SYNC-11: its base is no longer held when it is done; the update is late, and the run continues."""
     task = OutlastingTask()
     settings = build_settings(
         "bap", params={"max_staleness": max_staleness}, trainers=6, workers=3, rounds=8, clock="wall"

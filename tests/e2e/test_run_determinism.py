@@ -117,7 +117,7 @@ def test_real_deadlines_close_rounds_too(scheme: str) -> None:
     assert simulation.verify().height == 2
 
 
-def test_a_wall_clock_run_goes_on_in_its_directory(tmp_path: Path) -> None:
+def test_a_wall_clock_run_resumes_in_its_directory(tmp_path: Path) -> None:
     options = {"task": "synthetic:examples=200", "trainers": 3, "workers": 2, "directory": tmp_path / "run"}
     run(rounds=1, clock="wall", **options)
     assert run(rounds=3, clock="wall", **options).state.height == 3

@@ -175,7 +175,7 @@ def name_other_chain(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
 
 IGNORED: dict[str, Forger] = {
     "chunks that do not match the root": garble,
-    "a chunk that never comes": omit_chunk,
+    "a chunk that never arrives": omit_chunk,
     "fewer chunks than the model has, signed": sign_fewer_chunks,
     "more chunks than the model has, signed": sign_more_chunks,
     "more bytes than the model can take, signed": sign_larger_chunks,

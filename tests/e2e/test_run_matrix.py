@@ -30,7 +30,7 @@ KIB = 1024
     ],
 )
 def test_every_rule_with_every_codec(rule: str, codec: str) -> None:
-    """AGG: six trainers, so that no rule falls back for want of updates."""
+    """AGG: six trainers, so that no rule falls back for lack of updates."""
     params = {"rule": rule, "codec": codec, "byzantine_ppm": 200_000, "trim_ppm": 200_000}
     simulation = Simulation(build_settings("bsp", params=params, trainers=6, rounds=2))
     simulation.run()
@@ -52,7 +52,7 @@ def test_every_rule_with_late_updates(rule: str, scheme: str) -> None:
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_every_trust_policy_with_an_attacker(policy: str, scheme: str) -> None:
-    """TRUST: never all zero, whoever attacks."""
+    """TRUST: never all zero, even under attack."""
     attacks = ("sign_flip:factor=3@0.25",)
     simulation = Simulation(build_settings(scheme, params={"policy": policy}, attacks=attacks))
     state = simulation.run()
@@ -84,7 +84,7 @@ def test_codecs_save_what_they_promise(codec: str, share: float) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 @pytest.mark.parametrize("parameters", [700, 600_000])
-def test_a_round_of_the_paper_takes_little_room_on_the_chain(scheme: str, parameters: int) -> None:
+def test_a_round_of_the_paper_takes_little_space_on_the_chain(scheme: str, parameters: int) -> None:
     """Seven trainers, three validators: header, certificate and body, whatever the model's size."""
     settings = build_settings(scheme, trainers=7, validators=3, rounds=2, chunk_size=131_072)
     simulation = Simulation(settings, build_large_task(parameters))

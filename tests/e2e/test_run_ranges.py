@@ -52,7 +52,7 @@ def test_regression_on_targets_as_they_are() -> None:
     assert result.tests[max(result.tests)].loss == pytest.approx(plain.loss, rel=0.03)
 
 
-def test_prices_are_told_apart() -> None:
+def test_updates_are_scored_although_the_loss_is_huge() -> None:
     """Squared errors of 10^11: updates still get scores, and the model learns."""
 
     def load(source: DataSource) -> Splits:

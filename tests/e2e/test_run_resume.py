@@ -1,4 +1,4 @@
-"""A run that is killed at any write goes on where it was: nothing is lost, nothing signed twice."""
+"""A run that is killed at any write resumes where it was: nothing is lost, nothing signed twice."""
 
 from __future__ import annotations
 
@@ -36,22 +36,22 @@ ROUNDS = 2
 SCHEMES = ("bsp", "ssp", "bap")
 
 
-def build_tried(scheme: str) -> ResolvedSettings:
+def build_killed_run_settings(scheme: str) -> ResolvedSettings:
     """With trust: a round closes with a quorum's votes on each update, and the weights follow from which they were."""
     return build_settings(scheme, params={"codec": "int16"}, rounds=ROUNDS)
 
 
 @functools.cache
-def run_straight(scheme: str) -> tuple[list[bytes], int]:
-    """The headers of a run that nobody disturbed, and how many writes it took."""
-    simulation, switch = Simulation(build_tried(scheme)), KillSwitch(None)
+def run_uninterrupted(scheme: str) -> tuple[list[bytes], int]:
+    """The headers of an uninterrupted run, and how many writes it took."""
+    simulation, switch = Simulation(build_killed_run_settings(scheme)), KillSwitch(None)
     simulation.stores = switch.guard(simulation.stores)
     simulation.run()
     return get_heads(simulation.blocks), switch.count
 
 
 def run_until_killed(simulation: Simulation, writes: int) -> bool:
-    """Start the run anew on what is there, and let it write so often; return whether it came to its end."""
+    """Resume the run from its stores, and kill it after this many writes. Return whether it finished."""
     stores = simulation.stores
     simulation.stores = KillSwitch(writes).guard(stores)
     try:
@@ -74,7 +74,7 @@ def read_seals(simulation: Simulation) -> Iterator[Seal]:
             yield record
 
 
-def require_one_word_each(simulation: Simulation) -> None:
+def require_no_equivocation(simulation: Simulation) -> None:
     """No validator sealed two headers of one height, no trainer signed two updates of one identity."""
     seals: dict[tuple[bytes, int], bytes] = {}
     for seal in read_seals(simulation):
@@ -91,21 +91,21 @@ def require_undisturbed(simulation: Simulation) -> None:
     report = simulation.verify()
     assert report.height == ROUNDS
     assert report.rejected_records == 0
-    require_one_word_each(simulation)
+    require_no_equivocation(simulation)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", SCHEMES)
 @pytest.mark.parametrize("part", range(6))
-def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
+def test_a_run_killed_at_any_write_resumes(scheme: str, part: int) -> None:
     """Every sixth write, from another one in each part: all of them together."""
-    straight, writes = run_straight(scheme)
+    straight, writes = run_uninterrupted(scheme)
     for kill in range(part, writes, 6):
-        simulation = Simulation(build_tried(scheme))
-        run_until_killed(
-            simulation, kill
-        )  # a worker may store a last payload or not, so the last one may reach the end
+        simulation = Simulation(build_killed_run_settings(scheme))
+        # A worker may store a last payload or not, so the last one may reach the end.
+        run_until_killed(simulation, kill)
         heads = get_heads(simulation.blocks)
+
         simulation.run()
         require_undisturbed(simulation)
         assert get_heads(simulation.blocks)[: len(heads)] == heads, kill
@@ -123,13 +123,13 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
     ),
 )
 @pytest.mark.slow
-def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
-    """Few writes a life are enough: what is owed follows from what was written. A residual takes one more."""
+def test_a_run_that_is_killed_repeatedly_finishes(scheme: str, codec: str, writes: int) -> None:
+    """Few writes per start are enough, because the duties follow from the stores. A residual takes one more."""
     simulation = Simulation(build_settings(scheme, params={"codec": codec}, rounds=ROUNDS))
-    lives = 1
+    starts = 1
     while not run_until_killed(simulation, writes):
-        lives += 1
-        assert lives < 200
+        starts += 1
+        assert starts < 200
     require_undisturbed(simulation)
 
 
@@ -147,32 +147,32 @@ def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
 
 
 @pytest.mark.parametrize("writes", slow_except([1, 8, 15, 22, 30, 36], 8, 30))
-def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> None:
-    settings = build_tried("bsp")
+def test_a_killed_run_resumes_in_its_directory(tmp_path: Path, writes: int) -> None:
+    settings = build_killed_run_settings("bsp")
     start_and_kill(tmp_path / "run", settings, writes)
     result = run_exactly(settings, task=task, directory=tmp_path / "run")
-    assert get_heads(result.blocks) == run_straight("bsp")[0]
+    assert get_heads(result.blocks) == run_uninterrupted("bsp")[0]
     report = verify_chain(open_chain(tmp_path / "run"), full=True)
     assert report.complete
     assert report.height == ROUNDS
 
 
 @pytest.mark.parametrize("writes", slow_except(range(1, 38, 3), 4, 16, 28))
-def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int) -> None:
+def test_a_run_resumes_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int) -> None:
     """ROUND-15: what a seal speaks of is on disk before the seal: no validator can be made to seal another block."""
-    settings, disk = build_tried("bsp"), Disk(monkeypatch)
+    settings, disk = build_killed_run_settings("bsp"), Disk(monkeypatch)
     with closing(disk):
         start_and_kill(tmp_path / "run", settings, writes)
         disk.cut_power(tmp_path / "run", tmp_path / "left")
     result = run_exactly(settings, task=task, directory=tmp_path / "left")
-    assert get_heads(result.blocks) == run_straight("bsp")[0]
+    assert get_heads(result.blocks) == run_uninterrupted("bsp")[0]
     assert verify_chain(open_chain(tmp_path / "left"), full=True).complete
 
 
 @pytest.mark.parametrize("writes", slow_except([2, 8, 30], 8))
 @pytest.mark.parametrize("damage", ["cut", "bent"])
 def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: int, damage: str) -> None:
-    settings, root = build_tried("bsp"), tmp_path / "run"
+    settings, root = build_killed_run_settings("bsp"), tmp_path / "run"
     start_and_kill(root, settings, writes)
     height = len(list(root.glob("blocks/*.block")))
     opened = [each for each in FilePayloads(root / "payloads").list_headers() if each.base_height == height]
@@ -182,7 +182,7 @@ def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: in
         data = path.read_bytes()
         path.write_bytes(data[:-9] if damage == "cut" else data[:-9] + bytes([data[-9] ^ 1]) + data[-8:])
     result = run_exactly(settings, task=task, directory=root)
-    assert get_heads(result.blocks) == run_straight("bsp")[0]
+    assert get_heads(result.blocks) == run_uninterrupted("bsp")[0]
     assert verify_chain(open_chain(root), full=True).complete
 
 
@@ -195,7 +195,9 @@ def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
     with closing(disk):
         start_and_kill(tmp_path / "run", settings, writes)
         disk.cut_power(tmp_path / "run", tmp_path / "left")
+
     result = run_exactly(settings, task=task, directory=tmp_path / "left")
+
     updates: dict[bytes, bytes] = {}
     reader = open_chain(tmp_path / "left")
     held = FilePayloads(tmp_path / "left" / "payloads").list_headers()
@@ -206,14 +208,14 @@ def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
 
 
 def test_a_torn_log_and_half_written_files_do_not_stop_a_run(tmp_path: Path) -> None:
-    settings = build_tried("bsp")
+    settings = build_killed_run_settings("bsp")
     root = tmp_path / "run"
     start_and_kill(root, settings, 33)
     with (root / "log").open("ab") as log:
         log.write(b"\0\0\1")
     (root / "payloads" / ".update.payload.1.1.part").write_bytes(b"half")
     result = run_exactly(settings, task=task, directory=root)
-    assert get_heads(result.blocks) == run_straight("bsp")[0]
+    assert get_heads(result.blocks) == run_uninterrupted("bsp")[0]
     assert verify_chain(open_chain(root), full=True).complete
 
 
@@ -233,7 +235,7 @@ def test_a_finished_run_can_be_extended_any_number_of_times(tmp_path: Path) -> N
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [{"trainers": 7}, {"task": "synthetic"}])
 def test_invalid_directory_of_another_run(tmp_path: Path, change: dict[str, Any]) -> None:
-    settings, root = build_tried("bsp"), tmp_path / "run"
+    settings, root = build_killed_run_settings("bsp"), tmp_path / "run"
     start_and_kill(root, settings, 8)
     before = {path: path.read_bytes() for path in (root / "log", root / "settings.json")}
     with pytest.raises(UsageError, match="was started with other settings"):

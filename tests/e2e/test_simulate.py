@@ -47,10 +47,11 @@ def test_same_seed_same_bytes_on_one_and_two_threads(tmp_path: Path, capsys: pyt
     assert json.loads(capsys.readouterr().out)["head"] != actual[0][0]
 
 
-def test_what_it_keeps_is_a_run_like_any_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_stored_simulation_is_a_run_like_any_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     simulation, root = write_simulation(tmp_path), tmp_path / "chain"
     assert simulate(simulation, "--dir", str(root), "--json") == 0
     end = json.loads(capsys.readouterr().out)
+
     assert main(["verify", "--full", "--json", str(root)]) == 0
     verified = json.loads(capsys.readouterr().out)
     assert (verified["head"], verified["recomputed"]) == (end["head"], [1, 2])
@@ -58,15 +59,18 @@ def test_what_it_keeps_is_a_run_like_any_other(tmp_path: Path, capsys: pytest.Ca
     assert len(capsys.readouterr().out.splitlines()) == 2
     assert main(["chain", "export", "--quiet", str(root), "--out", str(tmp_path / "chain.flobc")]) == 0
     assert main(["verify", "--quiet", str(tmp_path / "chain.flobc")]) == 0
+
     results = json.loads((root / "results.json").read_text())
     assert [row["height"] for row in results["rounds"]] == [1, 2]
     assert results["scenario"] == (root / "scenario.yaml").read_text() == SIMULATION
+
     capsys.readouterr()
     assert simulate(simulation, "--dir", str(root)) == 2
     assert "start a new one with --new" in capsys.readouterr().err
     assert main(["run", "--dir", str(root), "--rounds", "3", "--quiet"]) == 2
     assert "is a simulation and cannot be continued" in capsys.readouterr().err
     assert load_height(root) == 2
+
     assert simulate(simulation, "--dir", str(root), "--new", "--rounds", "1") == 0
     assert (load_height(root), load_height(tmp_path / "chain.old-1")) == (1, 2)
 
@@ -80,7 +84,7 @@ def test_a_mistake_is_one_sentence_and_leaves_nothing(tmp_path: Path, capsys: py
     assert not (tmp_path / "chain").exists()
 
 
-def test_too_little_data_is_said_before_anything_begins(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_too_little_data_is_refused_before_anything_begins(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     simulation = write_simulation(tmp_path, "run: {task: 'digits:softmax', trainers: 5000, rounds: 1}")
     assert main(["run", "--scenario", simulation, "--dir", str(tmp_path / "chain")]) == 2
     assert "5000 parties" in capsys.readouterr().err
@@ -88,7 +92,7 @@ def test_too_little_data_is_said_before_anything_begins(tmp_path: Path, capsys: 
 
 
 @pytest.mark.slow
-def test_an_interrupt_leaves_what_is_there(tmp_path: Path) -> None:
+def test_an_interrupt_leaves_the_finished_rounds(tmp_path: Path) -> None:
     simulation, root = write_simulation(tmp_path, SIMULATION.replace("rounds: 2", "rounds: 100000")), tmp_path / "chain"
     command = [sys.executable, "-m", "flobc.cli.main", "run", "--scenario", simulation, "--dir", str(root)]
     process = subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -99,6 +103,7 @@ def test_an_interrupt_leaves_what_is_there(tmp_path: Path) -> None:
         _, errors = process.communicate(timeout=120)
     finally:
         process.kill()
+
     assert process.returncode == 130, errors
     assert "repeat the command with --new to start again" in errors
     assert main(["verify", "--quiet", str(root)]) == 0

@@ -115,10 +115,10 @@ def test_the_best_model_is_named_kept_and_exported(tmp_path, capsys, monitor, ch
     """CHAIN-35."""
     root = tmp_path / "run"
     result = run(task=TASK, directory=root, rounds=40, epochs=5, patience=3, monitor=monitor, preset="fedavg", **SMALL)
-    figures = {
+    metrics = {
         block.height - 1: read_header_metrics(result.state.genesis, block.header)[monitor] for block in result.blocks
     }
-    best = choose(figures, key=figures.get)
+    best = choose(metrics, key=metrics.get)
     assert 0 < best == result.best_height == result.state.height - 4
     kept = result.stores.models.get(result.blocks[best - 1].header.model)
     assert np.array_equal(nn.utils.parameters_to_vector(result.best_model.parameters()).detach(), kept)

@@ -63,6 +63,7 @@ def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
     assert read_metric(run, "roc_auc") > 0.85
     assert "does not fit" not in run.output
     assert "the last model may overfit" in run.output
+
     results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
     losses = {(row["site"], row["model"]): row["values"]["loss"] for row in results}
     sites = {site for site, _ in losses}
@@ -70,6 +71,7 @@ def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
     assert sum(losses[site, "together"] < losses[site, "alone"] for site in sites) >= 4
     picture = (run.folder / "report" / "sites.svg").read_text()
     assert all(f"{site}, {model}" in picture for site, model in losses)
+
     rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
     risks = {
         label: [float(row["probability yes"]) for row in rows if row["failure"] == label] for label in ("no", "yes")

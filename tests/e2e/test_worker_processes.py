@@ -1,4 +1,4 @@
-"""Models trained and scored in other processes: the same bits, the task's own errors, and nobody left behind."""
+"""Models trained and scored in other processes: the same bits, the task's own errors, and no leaked process."""
 
 from __future__ import annotations
 
@@ -42,47 +42,47 @@ def start_workers(count: int) -> TaskInProcesses:
 
 
 @pytest.fixture(scope="module")
-def lent() -> Iterator[TaskInProcesses]:
+def remote_task() -> Iterator[TaskInProcesses]:
     with closing(start_workers(2)) as task:
         yield task
 
 
-def test_results_are_the_tasks_own_to_the_last_bit(lent: TaskInProcesses) -> None:
+def test_results_are_the_tasks_own_to_the_last_bit(remote_task: TaskInProcesses) -> None:
     task = get_task(SPEC)
     train = task.load(DataSource()).train
     start = task.initial_vector(1)
     shards = [train[np.arange(first, first + 30 + first)] for first in (0, 10, 20)]
     arguments = ([start] * 3, shards, task.default_settings, [1, 2, 3])
     with ThreadPoolExecutor(4) as threads:
-        actual = list(threads.map(lambda _: lent.train_many(*arguments), range(8)))
+        actual = list(threads.map(lambda _: remote_task.train_many(*arguments), range(8)))
     wanted = task.train_many(*arguments)
     for results in actual:
         assert [item.vector.tobytes() for item in results] == [item.vector.tobytes() for item in wanted]
     vectors = [item.vector for item in wanted]
-    assert lent.evaluate_many(vectors, train) == task.evaluate_many(vectors, train)
+    assert remote_task.evaluate_many(vectors, train) == task.evaluate_many(vectors, train)
 
 
-def test_what_a_task_refuses_is_refused_in_its_own_words(lent: TaskInProcesses) -> None:
+def test_what_a_task_refuses_is_refused_in_its_own_words(remote_task: TaskInProcesses) -> None:
     task = get_task(SPEC)
     strange = Examples(np.zeros((4, 8), np.float32), np.array([0, 1, 2, 99]))
     with pytest.raises(DataError, match="99"):
-        lent.evaluate_many([task.initial_vector(1)] * 2, strange)
-    lent.evaluate_many([task.initial_vector(1)] * 2, task.load(DataSource()).test)
+        remote_task.evaluate_many([task.initial_vector(1)] * 2, strange)
+    remote_task.evaluate_many([task.initial_vector(1)] * 2, task.load(DataSource()).test)
 
 
-def test_a_process_that_was_killed_is_told_in_one_sentence() -> None:
-    with closing(start_workers(1)) as lent:
-        test = lent.load(DataSource()).test
-        os.kill(lent._pool.list_pids()[0], signal.SIGKILL)
+def test_a_killed_worker_is_reported_in_one_sentence() -> None:
+    with closing(start_workers(1)) as remote_task:
+        test = remote_task.load(DataSource()).test
+        os.kill(remote_task._pool.list_pids()[0], signal.SIGKILL)
         with pytest.raises(FlobcError, match=r"code -9; the machine may have too little memory"):
-            lent.evaluate_many([lent.initial_vector(1)] * 2, test)
+            remote_task.evaluate_many([remote_task.initial_vector(1)] * 2, test)
 
 
 def test_no_process_outlives_its_owner() -> None:
-    lent = start_workers(2)
-    workers = lent._pool.list_pids()
+    remote_task = start_workers(2)
+    workers = remote_task._pool.list_pids()
     assert len(workers) == 2
-    lent.close()
+    remote_task.close()
     wait_until(lambda: not any(os.path.exists(f"/proc/{worker}") for worker in workers))
 
 

@@ -28,7 +28,7 @@ from tests.support.faults import FaultySystem, faulty_system
 from tests.support.garbage import build_flood, inject
 from tests.support.moody_task import MOODS, in_mood, task
 from tests.support.programs import find_program
-from tests.support.prometheus import Prometheus, running_prometheus, write_hastened
+from tests.support.prometheus import Prometheus, running_prometheus, write_accelerated_rules
 
 PATIENCE_S = 600.0
 """Some alerts need the trend of several minutes."""
@@ -55,7 +55,7 @@ class Stage:
 
     def __init__(self, system: FaultySystem, prometheus: Prometheus, moods: Path) -> None:
         self.system, self.prometheus, self.moods = system, prometheus, moods
-        self._told: dict[str, dict[str, str]] = {}
+        self._targets: dict[str, dict[str, str]] = {}
 
     def announce(self) -> None:
         """Tell Prometheus where the services serve their metrics now: at another port after each start."""
@@ -65,8 +65,8 @@ class Stage:
                 for name in self.system.list_names(role)
             }
             addresses = {name: actual[-1] for name, actual in served.items() if actual}
-            if self._told.get(role) != addresses:
-                self._told[role] = addresses
+            if self._targets.get(role) != addresses:
+                self._targets[role] = addresses
                 self.prometheus.set_targets(role, addresses)
 
     def wait_for(self, alert: str, *, fires: bool) -> float:
@@ -90,7 +90,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     folder = tmp_path_factory.mktemp("alerts")
     moods = folder / "moods"
     moods.mkdir()
-    rules = write_hastened(RULES, folder)
+    rules = write_accelerated_rules(RULES, folder)
     with pytest.MonkeyPatch.context() as patch, ExitStack() as closing:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")
         patch.setenv(MOODS, str(moods))
@@ -146,16 +146,16 @@ def freeze_one_validator(stage: Stage) -> Iterator[None]:
 
 @causes("ReadyMismatch")
 def claim_another_model(stage: Stage) -> Iterator[None]:
-    """Somebody with a validator's key says that the newest block has a model that it does not have."""
-    who, chain = stage.system.load_identity("validator-6"), get_chain_id(stage.system.genesis)
+    """A forger with a validator's key claims that the newest block has a model that it does not have."""
+    identity, chain = stage.system.load_identity("validator-6"), get_chain_id(stage.system.genesis)
     ending = threading.Event()
 
     def claim() -> None:
         with stage.system.open_topics() as (log, _):
             while not ending.is_set():
                 height = stage.system.read_height()
-                ready = Ready(chain, who.public_key, height, header=bytes(32), result=RoundResult(bytes(32)))
-                log.append(b"", encode_record(sign(ready, who))).result(10)
+                ready = Ready(chain, identity.public_key, height, header=bytes(32), result=RoundResult(bytes(32)))
+                log.append(b"", encode_record(sign(ready, identity))).result(10)
                 stage.system.wait_for_height(height + 1)
 
     with in_background(claim, ending):
@@ -164,7 +164,7 @@ def claim_another_model(stage: Stage) -> Iterator[None]:
 
 @causes("EvidenceRecorded", "RejectionRateHigh", "TrainerLeftOut", "TrustConcentrated")
 def publish_rubbish(stage: Stage) -> Iterator[None]:
-    """Most trainers' keys are used for updates that nobody can read, two for each identity."""
+    """Most trainers' keys are used for unreadable updates, two for each identity."""
     names = [f"trainer-{index}" for index in range(1, TRAINERS)]
     genesis, ending = stage.system.genesis, threading.Event()
 
@@ -200,7 +200,7 @@ def lose_the_model_s_worth(stage: Stage) -> Iterator[None]:
 
 @causes("ConsumerBehind")
 def slow_a_validator_down_in_a_flood(stage: Stage) -> Iterator[None]:
-    """It runs a tenth of the time, and strangers write more than it can look at."""
+    """It runs a tenth of the time, and strangers write more than it can read."""
     system, ending = stage.system, threading.Event()
     real: UpdateHeader = system.read_headers("trainer-0")[-1]
     topic = f"flobc.{get_chain_id(system.genesis).hex()[:16]}.updates"

@@ -32,7 +32,7 @@ from tests.support.certificates import build_authority, build_tls
 from tests.support.chart import CHART
 from tests.support.dashboards import DASHBOARDS, load_panels
 from tests.support.programs import find_program
-from tests.support.prometheus import Prometheus, running_prometheus, write_hastened
+from tests.support.prometheus import Prometheus, running_prometheus, write_accelerated_rules
 from tests.support.system import PATIENCE_S, WholeSystem, whole_system
 from tests.support.topics import append_all
 
@@ -93,14 +93,14 @@ def discover(system: WholeSystem, prometheus: Prometheus) -> bool:
     return prometheus.read_targets() == expected
 
 
-def publish_garbage(updates: Topic, genesis: Genesis, who: Identity, base: int, fillings: Sequence[bytes]) -> None:
+def publish_garbage(updates: Topic, genesis: Genesis, identity: Identity, base: int, fillings: Sequence[bytes]) -> None:
     """Updates of one identity that no codec can read, rightly signed."""
     records: list[bytes] = []
     for filling in fillings:
         chunks = (filling,) * count_payload_chunks(genesis)
         header = UpdateHeader(
             chain=get_chain_id(genesis),
-            trainer=who.public_key,
+            trainer=identity.public_key,
             base_height=base,
             k=0,
             num_examples=10,
@@ -110,8 +110,8 @@ def publish_garbage(updates: Topic, genesis: Genesis, who: Identity, base: int, 
             num_chunks=len(chunks),
             size_bytes=sum(map(len, chunks)),
         )
-        records += build_records(Payload(sign(header, who), chunks))
-    append_all(updates, [(who.public_key, record) for record in records])
+        records += build_records(Payload(sign(header, identity), chunks))
+    append_all(updates, [(identity.public_key, record) for record in records])
 
 
 def read_total(prometheus: Prometheus, metric: str) -> float:
@@ -121,7 +121,7 @@ def read_total(prometheus: Prometheus, metric: str) -> float:
 def misbehave(system: WholeSystem, prometheus: Prometheus) -> None:
     """Use a frozen trainer's key to send rubbish until it was rejected, then two updates of one identity as long."""
     until_s = time.monotonic() + PATIENCE_S
-    genesis, who = load_genesis(system.root), system.load_identity(VICTIM)
+    genesis, identity = load_genesis(system.root), system.load_identity(VICTIM)
     for fillings, counted in (
         ((b"\xff",), f'flobc_trainer_updates_total{{outcome="rejected",trainer="{VICTIM}"}}'),
         ((b"\xff", b"\xfe"), 'flobc_evidence_total{role="trainer"}'),
@@ -132,12 +132,12 @@ def misbehave(system: WholeSystem, prometheus: Prometheus) -> None:
                 assert time.monotonic() < until_s, f"{counted} is still 0"
                 system.wait_for_height(sent + 1)
                 sent = system.read_height()
-                publish_garbage(updates, genesis, who, sent, fillings)
+                publish_garbage(updates, genesis, identity, sent, fillings)
 
 
 @contextmanager
-def looked_at(system: WholeSystem) -> Iterator[Callable[[], None]]:
-    """Somebody watches the chain live and verifies it; yields what turns pages, for quantiles need it again."""
+def browsing(system: WholeSystem) -> Iterator[Callable[[], None]]:
+    """Watch the chain live and verify it. Yield a function that loads pages, because quantiles need new requests."""
     with httpx.Client(base_url=f"https://{system.plan.explorer}", timeout=PATIENCE_S, verify=False) as viewer:
 
         def turn_pages() -> None:
@@ -157,10 +157,10 @@ def list_queries() -> Iterator[tuple[str, str]]:
                 yield f"{path.stem}: {panel['title']}", fill_in(target["expr"])
 
 
-def fill_in(asked: str) -> str:
+def fill_in(expression: str) -> str:
     for name, value in VARIABLES.items():
-        asked = asked.replace(name, value)
-    return asked
+        expression = expression.replace(name, value)
+    return expression
 
 
 def has_data(series: list[dict[str, Any]]) -> bool:
@@ -169,14 +169,14 @@ def has_data(series: list[dict[str, Any]]) -> bool:
 
 def read_panel(prometheus: Prometheus, title: str, label: str) -> dict[str, float]:
     """A panel's present values, by a label."""
-    series = [one for place, asked in list_queries() if title in place for one in prometheus.query(asked)]
+    series = [one for place, expression in list_queries() if title in place for one in prometheus.query(expression)]
     return {one["metric"][label]: float(one["value"][1]) for one in series if label in one["metric"]}
 
 
 def test_dashboards_and_alerts_follow_a_changing_chain(system: WholeSystem, prometheus: Prometheus) -> None:
     """Trainers and validators leave and return, and a ledger restarts."""
     start_s = time.time()
-    (absent,) = [place for place, asked in list_queries() if "flobc_trainers_absent" in asked]
+    (absent,) = [place for place, expression in list_queries() if "flobc_trainers_absent" in expression]
 
     def wait_for_dashboards(ratio: str, stopped: int, changes: int) -> None:
         def is_shown() -> bool:
@@ -193,16 +193,19 @@ def test_dashboards_and_alerts_follow_a_changing_chain(system: WholeSystem, prom
         system.wait_until(f"{ratio} on the dashboards", is_shown)
 
     wait_for_dashboards("3:4", stopped=0, changes=0)
+
     system.kill("ledger-1")
     scale(LocalScaler(system.root), {"trainer": 2, "validator": 3})
     wait_for_dashboards("2:3", stopped=1, changes=1)
+
     system.restart()
     scale(LocalScaler(system.root), {"trainer": 3, "validator": 4})
     wait_for_dashboards("3:4", stopped=0, changes=2)
+
     restarts = {one["metric"]["instance"]: one["value"][1] for one in prometheus.query("flobc_restarts > 0")}
     assert restarts == {"ledger-1": "1"}  # nodes that were scaled do not count towards ServiceRestarting
-    for asked in (*(asked for _, asked in list_queries()), *prometheus.list_rule_queries()):
-        prometheus.query_since(asked, start_s)
+    for expression in (*(expression for _, expression in list_queries()), *prometheus.list_rule_queries()):
+        prometheus.query_since(expression, start_s)
     assert not prometheus.query_since('ALERTS{alertstate="firing"}', start_s)
     # Most alerts wait for minutes, so none may stay pending. Stores depend on the machine's free disk space.
     system.wait_until("no pending alert", lambda: list_alerts(prometheus, "pending") <= {"StoreFillsSoon"})
@@ -243,10 +246,10 @@ def test_every_panel_has_data(system: WholeSystem, prometheus: Prometheus) -> No
         return not missing
 
     try:
-        with looked_at(system) as turn_pages:
+        with browsing(system) as turn_pages:
             system.wait_until("data in every panel", are_answered, 60)
     finally:
-        assert not missing, "\n".join(f"{place}: {asked}" for place, asked in sorted(missing))
+        assert not missing, "\n".join(f"{place}: {expression}" for place, expression in sorted(missing))
 
 
 def list_alerts(prometheus: Prometheus, *states: str) -> set[str]:
@@ -255,7 +258,7 @@ def list_alerts(prometheus: Prometheus, *states: str) -> set[str]:
     return {series["metric"]["alertname"] for series in actual}
 
 
-def test_nobody_is_alarmed_by_a_healthy_system(system: WholeSystem, prometheus: Prometheus) -> None:
+def test_a_healthy_system_fires_no_alert(system: WholeSystem, prometheus: Prometheus) -> None:
     """The evidence that was made is all that fires, and every service is there to be read."""
     system.wait_until("every target up", lambda: set(prometheus.read_targets().values()) == {"up"})
     system.wait_until("the evidence's alert", lambda: bool(list_alerts(prometheus, "firing")))
@@ -269,15 +272,15 @@ def test_alerts_fire_for_what_is_killed_and_end_when_it_is_back(
     causes = {"validator-3": {"TargetDown", "QuorumAtRisk"}, "redis": {"RedisDown", "LedgerWriteErrors"}}
     for role in ROLES:  # answering one Prometheus is already most of a service's work
         prometheus.set_targets(role, {})
-    rules = write_hastened(RULES, tmp_path)
-    with running_prometheus(tmp_path / "server", dict.fromkeys(ROLES, ()), LABELS, rules) as hastened:
+    rules = write_accelerated_rules(RULES, tmp_path)
+    with running_prometheus(tmp_path / "server", dict.fromkeys(ROLES, ()), LABELS, rules) as accelerated:
 
         def is_calm() -> bool:
-            return discover(system, hastened) and not set.union(*causes.values()) & hastened.list_firing()
+            return discover(system, accelerated) and not set.union(*causes.values()) & accelerated.list_firing()
 
         system.wait_until("no alert", is_calm)
         for name, alerts in causes.items():
             system.kill(name)
-            system.wait_until(f"{alerts} fire", lambda alerts=alerts: alerts <= hastened.list_firing())
+            system.wait_until(f"{alerts} fire", lambda alerts=alerts: alerts <= accelerated.list_firing())
         system.restart()
         system.wait_until("the alerts end", is_calm)

@@ -1,4 +1,4 @@
-"""Each fault at the moment when it hurts most: the chain goes on, loses nothing and convicts nobody.
+"""Each fault at the moment when it hurts most: the chain continues, loses nothing and convicts no member.
 
 Each test leaves the system running. What a fault costs is printed (``pytest -s``), not asserted.
 """
@@ -27,7 +27,7 @@ from tests.support.garbage import build_flood, build_nonsense, hurt, inject, rea
 from tests.support.system import LEDGERS
 
 MOVING_BLOCKS = 3
-"""So many more blocks show that the chain has not merely finished what was under way."""
+"""This many more blocks show that the chain has not merely finished what was under way."""
 OUTAGE_S = 60.0
 FLOOD_HEADERS = 4_000
 _APPEND_BLOCK = re.compile(rb"EVALSHA\r.*:head\r.*:block:(\d+)\r", re.DOTALL)
@@ -41,22 +41,21 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultySystem]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keeps_volume", [True, False])
-def test_a_trainer_killed_in_the_midst_of_an_upload_signs_nothing_twice(
-    system: FaultySystem, keeps_volume: bool
-) -> None:
+@pytest.mark.parametrize("has_volume", [True, False])
+def test_a_trainer_killed_during_an_upload_signs_nothing_twice(system: FaultySystem, has_volume: bool) -> None:
     """ROUND-2: with its volume it sends the same bytes again, without it reads back what it signed."""
     with killed_in_upload(system, "trainer-1") as header:
-        if not keeps_volume:
+        if not has_volume:
             for name in ("spool", "signed"):
                 shutil.rmtree(system.get_directory("trainer-1") / name)
         height, start_s = system.read_height(), time.monotonic()
         system.start("trainer-1")
-        if keeps_volume:
+        if has_volume:
             system.wait_until("the whole upload", lambda: system.count_chunks(header) == header.num_chunks)
     system.wait_for_accepted("trainer-1", height)
-    kept = "kept" if keeps_volume else "lost"
+    kept = "kept" if has_volume else "lost"
     system.report_recovery(f"trainer-1 killed in an upload, volume {kept}", time.monotonic() - start_s)
+
     headers = system.read_headers("trainer-1")
     assert len({(item.base_height, item.k) for item in headers}) == len({compute_update_id(item) for item in headers})
     system.check()
@@ -96,11 +95,13 @@ def test_a_validator_killed_between_keeping_its_seal_and_sending_it_sends_that_v
         system.advance_until("a seal of validator-3 is on its way", proxy.stopped.is_set)
         system.kill("validator-3")
         proxy.heal()
+
         kept = system.load_seal("validator-3")
         assert kept is not None
         assert proxy.found is not None
         assert kept.height == int.from_bytes(proxy.found[1], "big")
         assert system.read_height() < kept.height
+
         start_s = time.monotonic()
         system.start("validator-3")
         system.wait_for_height(kept.height)
@@ -111,8 +112,8 @@ def test_a_validator_killed_between_keeping_its_seal_and_sending_it_sends_that_v
 
 
 @pytest.mark.slow
-def test_all_ledgers_killed_between_a_step_and_its_head_go_on_from_there(system: FaultySystem) -> None:
-    """The head is written last: what stands in the store names nothing that is not there."""
+def test_all_ledgers_killed_between_a_step_and_its_head_resume_from_there(system: FaultySystem) -> None:
+    """The head is written last: the store never refers to data that it lacks."""
     proxy = system.detours["ledger-0"]
     system.kill("ledger-1")
     system.wait_for_blocks(2)  # until then, ledger-0 may be writing a head that ledger-1 has written already
@@ -120,6 +121,7 @@ def test_all_ledgers_killed_between_a_step_and_its_head_go_on_from_there(system:
     system.advance_until("ledger-0 writes a head", proxy.stopped.is_set)
     system.kill("ledger-0")
     proxy.heal()
+
     assert proxy.found is not None
     height = int(proxy.found[1])
     client = RedisClient(RedisSettings.from_url(system.plan.redis, get_prefix(system.genesis)))
@@ -130,16 +132,16 @@ def test_all_ledgers_killed_between_a_step_and_its_head_go_on_from_there(system:
         has_step = stores.steps.has(entries[-1].step)
     finally:
         client.close()
+
     start_s = time.monotonic()
     for index in range(LEDGERS):
         system.start(f"ledger-{index}")
     system.wait_for_height(height + MOVING_BLOCKS)
     system.report_recovery("all ledgers killed before a head was written", time.monotonic() - start_s)
-    assert (entries[-1].height, entries[-1].step, has_step) == (
-        height,
-        system.get_block(height).header.model_step,
-        True,
-    )
+
+    assert entries[-1].height == height
+    assert entries[-1].step == system.get_block(height).header.model_step
+    assert has_step is True
     system.check()
 
 
@@ -153,7 +155,7 @@ def test_a_validator_that_is_cut_off_from_kafka_is_not_waited_for_and_catches_up
     assert system.read_progress("validator-3") < height
     proxy.heal()
     system.report_recovery("validator-3 reached again, caught up", system.wait_for_progress("validator-3", height))
-    assert system.list_processes() == before, "somebody had to be started again"
+    assert system.list_processes() == before, "a service had to be restarted"
     system.check()
 
 
@@ -208,12 +210,13 @@ def test_records_again_and_in_pieces_and_garbage_of_every_size_are_ignored(syste
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_signed", [False, True])
-def test_a_flood_of_headers_stops_nobody_but_who_sends_it(system: FaultySystem, is_signed: bool) -> None:
-    """ROUND-4: a payload that never becomes complete gets no vote and convicts nobody, however many there are."""
+def test_a_flood_of_headers_stops_no_other_trainer(system: FaultySystem, is_signed: bool) -> None:
+    """ROUND-4: a payload that never becomes complete gets no vote and convicts no trainer, however many there are."""
     flooder, other = "trainer-0", "trainer-1"
     height, before = system.read_height(), system.list_processes()
     real = system.read_headers(flooder)[-1]
     identity = system.load_identity(flooder) if is_signed else None
+
     start_s = time.monotonic()
     count = inject(
         system.plan.kafka,
@@ -223,10 +226,12 @@ def test_a_flood_of_headers_stops_nobody_but_who_sends_it(system: FaultySystem, 
     )
     system.wait_for_accepted(other, system.read_height())
     kind = "signed" if is_signed else "forged"
-    system.report_recovery(f"{count} {kind} records, an update of somebody else", time.monotonic() - start_s)
+    system.report_recovery(f"{count} {kind} records, an update of another trainer", time.monotonic() - start_s)
+
     start_s = time.monotonic()
     system.wait_for_accepted(flooder, system.read_height())
     system.report_recovery("an update of the one in whose name they came", time.monotonic() - start_s)
+
     assert system.list_processes() == before
     system.check()
 
@@ -240,7 +245,7 @@ def test_a_minute_without_kafka_is_waited_out(system: FaultySystem) -> None:
     system.restart()
     system.wait_for_blocks(2 * MOVING_BLOCKS)
     system.report_recovery(f"{OUTAGE_S:.0f} s without kafka", time.monotonic() - start_s)
-    assert {**before, "kafka": None} == {**system.list_processes(), "kafka": None}, "somebody had to be started again"
+    assert {**before, "kafka": None} == {**system.list_processes(), "kafka": None}, "a service had to be restarted"
     height = system.read_height()
     for name in before.keys() - {"kafka", "redis"}:
         system.wait_for_progress(name, height)
@@ -283,9 +288,9 @@ def wait_for_header(system: FaultySystem, name: str, identity: tuple[int, int]) 
     """A trainer's header as soon as the updates topic has it."""
     actual: list[UpdateHeader] = []
 
-    def is_there() -> bool:
+    def has_arrived() -> bool:
         actual[:] = [item for item in system.read_headers(name) if (item.base_height, item.k) == identity]
         return bool(actual)
 
-    system.wait_until(f"a header of {name} in the topic", is_there)
+    system.wait_until(f"a header of {name} in the topic", has_arrived)
     return actual[0]

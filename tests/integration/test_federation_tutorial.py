@@ -45,10 +45,13 @@ def follow(sites, kafka_address):
         if command.startswith("flobc study propose mortality"):
             command += " --rounds 8"
 
-        if started := re.fullmatch(r"(flobc site run (\w+) .*) 2>\S+ &", command):
+        started = re.fullmatch(r"(flobc site run (\w+) .*) 2>\S+ &", command)
+        if started:
             sites.start(started[2], started[1])
             continue
-        if answered := re.match(r"flobc study (?:approve|decline) (\w+) .*--dir (\w+)", command):
+
+        answered = re.match(r"flobc study (?:approve|decline) (\w+) .*--dir (\w+)", command)
+        if answered:
             sites.wait_for(answered[2], answered[1])
         outputs[written] = sites.run(command, answer="yes")
 

@@ -82,6 +82,7 @@ def write_recipe(path: Path, port: int, broker_port: int, ledger: str) -> Path:
 def federation(tmp_path_factory: pytest.TempPathFactory, redis_address: str) -> Iterator[Federation]:
     haproxy = find_program("haproxy")
     tinyproxy = find_program("tinyproxy")
+
     folder = tmp_path_factory.mktemp("firewall")
     ca = build_authority(folder / "ca")
     port, broker_port, proxy_port = (find_free_port() for _ in range(3))
@@ -89,6 +90,7 @@ def federation(tmp_path_factory: pytest.TempPathFactory, redis_address: str) -> 
         f"Port {proxy_port}\nListen 127.0.0.1\nBind {PROXY_SOURCE}\nTimeout 600\nConnectPort {port}\n"
         f"BasicAuth {LOGIN.replace(':', ' ')}\n"
     )
+
     with ExitStack() as stack:
         kafka = stack.enter_context(
             kafka_behind(folder / "kafka", broker_port, f"localhost:{port}", build_listener_settings(ca))
@@ -98,6 +100,7 @@ def federation(tmp_path_factory: pytest.TempPathFactory, redis_address: str) -> 
         with pytest.MonkeyPatch.context() as monkeypatch:
             use_certificate(monkeypatch, ca, "consortium", "GRPC")
             system.start("ledger", "validator")
+
         recipe = write_recipe(folder / "haproxy.cfg", port, broker_port, system.plan.ledgers[0])
         stack.enter_context(serving(folder, port, haproxy, "-db", "-n", 100, "-f", recipe))
         stack.enter_context(serving(folder, proxy_port, tinyproxy, "-d", "-c", folder / "tinyproxy.conf"))

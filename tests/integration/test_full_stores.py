@@ -1,4 +1,4 @@
-"""A store that is full stops what needs it and nothing else: all goes on when there is room, and nothing is lost."""
+"""A full store stops only the work that needs it. The work resumes when there is space, and nothing is lost."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def volumes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Volumes]:
                 disk.drop()
 
 
-def test_blocks_take_the_room_that_the_sizing_page_says(volumes: Volumes) -> None:
+def test_blocks_take_the_space_that_the_sizing_page_says(volumes: Volumes) -> None:
     system, expected = volumes.system, Deployment(1, TRAINERS, VALIDATORS, 1)
 
     def measure() -> tuple[int, int, int]:
@@ -112,7 +112,7 @@ def test_blocks_take_the_room_that_the_sizing_page_says(volumes: Volumes) -> Non
     assert redis_bytes / blocks == pytest.approx(entry_bytes, rel=0.3)
 
 
-def test_a_full_kafka_is_told_before_it_stops_and_the_chain_waits_for_its_room(volumes: Volumes) -> None:
+def test_a_full_kafka_is_reported_before_it_stops_and_the_chain_waits_for_space(volumes: Volumes) -> None:
     system, length = volumes.system, volumes.get_length("ledger-0")
     with volumes.same_services():
         with system.paused(*system.list_names("trainer")):
@@ -122,6 +122,7 @@ def test_a_full_kafka_is_told_before_it_stops_and_the_chain_waits_for_its_room(v
             system.wait_until("the log says so", lambda: sentence in volumes.read_log("ledger-0", length))
             (actual,) = [item for item in check_kafka(system.plan.kafka, None, system.root) if "kafka-1" in item.check]
             assert actual.level == "problem"
+
         volumes.kafka.fill()
         system.advance_until("the broker stops", lambda: system.get_process("kafka").pid is None)
         height = system.read_height()
@@ -129,6 +130,7 @@ def test_a_full_kafka_is_told_before_it_stops_and_the_chain_waits_for_its_room(v
             system.restart()
         assert system.read_height() == height
         assert volumes.read_days_left("kafka-1") == 0
+
         volumes.kafka.make_room()
         system.restart()
         system.wait_for_blocks(MOVING_BLOCKS)

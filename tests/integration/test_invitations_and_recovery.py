@@ -77,7 +77,7 @@ def ask(capsys: pytest.CaptureFixture[str]) -> Callable[..., dict[str, object]]:
 
 @contextmanager
 def stranger(system: WholeSystem, key: Path, invitation: Path) -> Iterator[DetachedProcess]:
-    """A trainer's service that nobody planned for."""
+    """A trainer's service that is not in the system's plan."""
     place = system.root.parent / "stranger"
     place.mkdir()
     settings = {
@@ -203,6 +203,6 @@ def test_doctor_finds_nothing_wrong_and_then_what_is(
     finally:
         os.chmod(key, 0o600)
         system.restart()
-    told = capsys.readouterr().out
-    assert f"chmod 600 {key}" in told
-    assert f"flobc up --dir {system.root}" in told
+    output = capsys.readouterr().out
+    assert f"chmod 600 {key}" in output
+    assert f"flobc up --dir {system.root}" in output

@@ -81,7 +81,9 @@ def test_a_slow_upload_arrives(case: tuple[int, int, float], link: SlowLink, nam
     records = build_records(count)
     total_bytes = count * RECORD_BYTES
     link.cuts = [total_bytes // 3, 2 * total_bytes // 3]
+
     upload_all(topic, Upload(b"trainer", records))
+
     assert not link.cuts
     if count > 2:
         assert link.sent_bytes < 1.8 * total_bytes, "it did not begin again"
@@ -147,14 +149,17 @@ def test_an_update_that_needs_ten_minutes_arrives_although_the_link_is_cut_twice
     link.cuts = [update_bytes // 3, 2 * update_bytes // 3]
     link.outage_s = 45
     options = ("--task", "synthetic:parameters=11000000", "--codec", "int16", "--trainers", "1", "--validators", "1")
+
     with external_system(tmp_path, (*options, "--round-timeout", "30min"), kafka[0], redis_address) as system:
         system.start("ledger", "validator")
         system.start("trainer", kafka=link.address)
         started = system.list_service_ids()
+
         system.wait_until("the start of the upload", lambda: link.sent_bytes > 100_000, 600)
         log = system.get_process("ledger-0").log
         took_s = system.wait_until("block 1", lambda: "block 1 is certified" in log.read_text(), 1_500)
         print(f"slow link: block 1 after {took_s:.0f} s; {link.sent_bytes} bytes sent for {update_bytes}")
+
         assert took_s > 600
         assert not link.cuts
         assert link.sent_bytes < 1.2 * update_bytes, "it did not begin again"
@@ -166,17 +171,17 @@ def test_an_update_that_needs_ten_minutes_arrives_although_the_link_is_cut_twice
 
 def upload_all(topic: KafkaTopic, upload: Upload) -> None:
     """Send an upload again until it is done, as the trainer does."""
-    scheduler, told = HandScheduler(), list[bool]()
+    scheduler, outcomes = HandScheduler(), list[bool]()
     sender = UpdateSender(topic, scheduler)
     sender.start()
 
     def done(is_sent: bool) -> None:
-        told.append(is_sent)
+        outcomes.append(is_sent)
         if not is_sent:
             sender.send(upload, done)
 
     sender.send(upload, done)
     until_s = time.monotonic() + 120
-    while not scheduler.run_until(lambda: True in told):
-        assert time.monotonic() < until_s, told
+    while not scheduler.run_until(lambda: True in outcomes):
+        assert time.monotonic() < until_s, outcomes
     sender.stop(1)

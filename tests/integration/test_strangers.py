@@ -43,7 +43,7 @@ OPTIONS = (
 )
 BLOCKS = 4
 PIECE = 32
-"""So many bytes of a secret are searched for: enough that nothing else has them, few enough to find a part."""
+"""This many bytes of a secret are searched for: enough that nothing else has them, few enough to find a part."""
 MAX_PAGES = 300
 _LINK = re.compile(r'(?:href|src)="(/[^"#]*)')
 _READ = {
@@ -104,6 +104,7 @@ def collect(system: WholeSystem) -> dict[str, bytes]:
             actual[f"Kafka's topic {name}"] = b"".join(entry.value for entry in entries)
     with system.open_redis() as redis:
         actual["Redis"] = read_redis(redis)
+
     export = system.root.parent / "export.zip"
     assert main(["chain", "export", str(system.root), "--out", str(export), "--force", "--quiet"]) == 0
     files = [export, *(system.root / "traces").glob("*"), *system.root.glob("nodes/*/log")]
@@ -127,27 +128,32 @@ def write_out(secret: bytes) -> list[bytes]:
 
 
 def list_secrets(system: WholeSystem) -> dict[str, list[bytes]]:
-    """What nobody but trainers and validators may have, in pieces that can be searched for."""
+    """What only trainers and validators may have, in pieces that can be searched for."""
     root = system.root
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
     shards = build_shards(settings, get_task(settings.task))
+
     rows = np.concatenate([flatten(shard) for shard in shards.trainers])[:, PIECE : PIECE + PIECE // 4]
     rows = np.unique(rows[np.count_nonzero(rows, axis=1) >= 6], axis=0)[::4]
+
     reader = open_chain(root)
     try:
         payloads = list_payloads(reader)
     finally:
         reader.close()
+
     keys = [load_key_file(path) for path in root.glob("nodes/*/key")]
     payload_reader = PayloadReader(genesis, keys, open_secrets(root, genesis))
     chunks = [chunk for payload in payloads for chunk in payload_reader.read(payload)]
     starts = [(chunk, len(chunk) * part // 8) for chunk in chunks for part in range(8)]
+    pieces = [chunk[start : start + PIECE] for chunk, start in starts]
     seeds = [path.read_text().strip().rpartition(":")[2] for path in root.glob("nodes/*/key")]
+
     return {
         "private examples": [row.astype("<f4").tobytes() for row in rows],
         "private examples as text": [", ".join(map(str, row.tolist())).encode() for row in rows],
-        "updates": [piece for chunk, at in starts if any(piece := chunk[at : at + PIECE])],
+        "updates": [piece for piece in pieces if any(piece)],
         "secrets of updates": [form for payload in payloads for form in write_out(payload_reader.find_secret(payload))],
         "secret keys": [form for seed in seeds for form in write_out(bytes.fromhex(seed))],
     }
@@ -167,9 +173,10 @@ def test_strangers_get_no_private_byte(system: WholeSystem) -> None:
             hidden = [payload.chunks[1][:PIECE] for payload in list_payloads(reader)]
         finally:
             reader.close()
+
     assert all(len(pieces) >= BLOCKS for pieces in secrets.values())
     assert {"Kafka's topic updates", "export.zip"} <= find(hidden, places), "the search finds what is there"
-    assert {name: actual for name, pieces in secrets.items() if (actual := find(pieces, places))} == {}
+    assert {name: find(pieces, places) for name, pieces in secrets.items()} == {name: set() for name in secrets}
 
 
 def test_the_search_finds_the_secrets_that_a_validator_passes_on(system: WholeSystem) -> None:

@@ -45,10 +45,10 @@ def read_trace_ids(system: WholeSystem, name: str) -> set[str]:
     actual: set[str] = set()
     for line in system.get_process(name).log.read_text(errors="replace").splitlines():
         try:
-            said = json.loads(line)
+            entry = json.loads(line)
         except json.JSONDecodeError:
             continue
-        actual.update((said.get("trace_id", ""), *said.get("linked_trace_ids", ())))
+        actual.update((entry.get("trace_id", ""), *entry.get("linked_trace_ids", ())))
     return actual - {""}
 
 
@@ -67,11 +67,12 @@ def list_nodes(spans: list[WrittenSpan], name: str) -> set[str]:
 
 
 def test_headers_of_every_size_change_nothing(system: WholeSystem) -> None:
-    """WIRE-15: anybody may write them: beside garbage, beside good records again, by the thousand."""
+    """WIRE-15: any client may write them: beside garbage, beside good records again, by the thousand."""
     system.wait_for_blocks(1)
     with system.open_topics() as (log, _):
         good = [entry for entry in read_whole(log) if entry.value[0] in (1, 3, 4)][:COPIES]
     assert any(entry.traces for entry in good), "validators say where their records belong"
+
     producer = KafkaProducer(bootstrap_servers=system.plan.kafka, max_request_size=2_000_000)
     for topic in get_topic_names(load_genesis(system.root)):
         for size in SIZES:
@@ -82,6 +83,7 @@ def test_headers_of_every_size_change_nothing(system: WholeSystem) -> None:
         producer.send(topic, value=b"\x10", headers=[("traceparent", b""), ("", b"x"), ("tracestate", b"y" * 9_000)])
     producer.flush(60)
     producer.close(10)
+
     system.wait_for_blocks(BLOCKS)
     report = system.check()
     assert report.complete
@@ -109,6 +111,6 @@ def test_one_updates_spans_are_one_trace_from_its_trainer_to_the_ledgers(
     assert {span.node.partition("-")[0] for span in actual if "/" in span.name} >= {"validator"}, "gRPC is in it"
 
     assert trace in read_trace_ids(system, trainer)
-    told = [name for name in system.list_names("validator") if trace in read_trace_ids(system, name)]
-    assert len(told) >= QUORUM
+    logging_validators = [name for name in system.list_names("validator") if trace in read_trace_ids(system, name)]
+    assert len(logging_validators) >= QUORUM
     assert all(trace in read_trace_ids(system, name) for name in system.list_names("ledger"))

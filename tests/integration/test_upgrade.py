@@ -78,7 +78,7 @@ def test_a_later_release_takes_over_one_site_after_another(tmp_path, kafka_addre
         assert spent == pytest.approx(3, abs=0.01)
         start_gated(sites, "running")
 
-        # The upgrade is refused and changes nothing, so the study goes on.
+        # The upgrade is refused and changes nothing, so the study continues.
         sites.processes["north"].stop(60)
         state = (tmp_path / "north" / "state.json").read_bytes()
         refusal = sites.run(f"{later} site run north --federation trial.json --id {identifier}", code=5)
@@ -93,7 +93,7 @@ def test_a_later_release_takes_over_one_site_after_another(tmp_path, kafka_addre
         for gate in gates:
             gate.unlink()
 
-        # Each site leaves the next one, and upgrades. The others go on with their release meanwhile.
+        # Each site leaves the next one, and upgrades. The others continue with their release meanwhile.
         start_gated(sites, "left")
         for name in SITES:
             sites.processes[name].stop(60)

@@ -15,7 +15,7 @@ class Killed(Exception):
 
 
 class KillSwitch:
-    """Lets so many writes through, over all stores and threads together; None lets all."""
+    """Lets this many writes through, over all stores and threads together; None lets all."""
 
     def __init__(self, writes: int | None) -> None:
         self._left = writes
@@ -29,7 +29,7 @@ class KillSwitch:
             self.count += 1
 
     def guard(self, stores: Stores) -> Stores:
-        """The same stores, none of which writes any more once the switch has fallen."""
+        """The same stores, none of which writes any more after the last allowed write."""
         guarded: list[Any] = [
             Mortal(store, self) for store in (stores.log, stores.payloads, stores.models, stores.blocks, stores.seals)
         ]

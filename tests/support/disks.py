@@ -14,9 +14,10 @@ _FILLER = "filler"
 
 
 class SmallDisk:
-    """Lies over ``folder`` with all that is in it, until ``close``; nobody may write there while either happens.
+    """A small disk that is mounted over ``folder``, with a copy of its files, until ``close``.
 
-    Who may mount nothing gets a folder where nothing may be made: that is another error of the same write.
+    No process may write there during the mount or the unmount. Without the right to mount, the folder becomes
+    read-only instead, which makes the same write fail with another error.
     """
 
     def __init__(self, folder: Path, size: str = _SIZE) -> None:
@@ -32,7 +33,7 @@ class SmallDisk:
             (folder / name).write_bytes(content)
 
     def fill(self, leave_bytes: int = 0) -> None:
-        """Take all the room that is left, but for some."""
+        """Use up the free space, except for ``leave_bytes``."""
         if not self._is_mounted:
             self._folder.chmod(0o500)
             return
@@ -51,12 +52,12 @@ class SmallDisk:
             self._folder.chmod(0o700)
 
     def drop(self) -> None:
-        """Let go of it with all that is on it."""
+        """Unmount the disk and discard its files."""
         if self._is_mounted:
             subprocess.run(["umount", "--lazy", str(self._folder)], check=True)
 
     def close(self) -> None:
-        """Put what lies on it where it would lie without it."""
+        """Unmount the disk and move its files into the folder."""
         self.make_room()
         if not self._is_mounted:
             return

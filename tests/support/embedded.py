@@ -60,7 +60,7 @@ class Simulation:
     def run(
         self, rounds: int | None = None, kind: type[SimulationEngine] = SimulationEngine, **seams: Any
     ) -> ChainState:
-        """Go on up to ``rounds`` blocks; ``seams`` are handed to a run that has some."""
+        """Continue up to ``rounds`` blocks; ``seams`` are handed to a run that has some."""
         observer: Observer = self.recorder
         simulation = kind(
             self.settings,

@@ -1,4 +1,4 @@
-"""Tiny experiments whose task is plain numpy, and records that nobody had to compute."""
+"""Tiny experiments whose task is plain numpy, and made-up records of trials."""
 
 from __future__ import annotations
 
@@ -39,6 +39,7 @@ paper:
 def make_result(accuracies: Sequence[float], **others: Any) -> TrialResult:
     """What a trial with these test accuracies (shares) by round might have found, a second for each round."""
     heights = list(range(1, len(accuracies) + 1))
+
     record = {
         "status": "finished",
         "height": len(accuracies),

@@ -53,7 +53,7 @@ class FaultySystem(WholeSystem):
         return load_genesis(self.root)
 
     def start(self, name: str) -> None:
-        """Start one service and do not wait for it, nor for anybody else."""
+        """Start one service, without waiting for it or any other."""
         role, _, index = name.partition("-")
         settings = load_settings(self.root, self.genesis.params)
         with self.starting_cheaply():
@@ -65,7 +65,7 @@ class FaultySystem(WholeSystem):
 
     @contextmanager
     def held_scoring(self, name: str) -> Iterator[int]:
-        """Hold a validator's scoring process in the midst of its work; its number."""
+        """Hold a validator's scoring process in the middle of its work, and yield its process id."""
         pid = self.get_process(name).pid
         assert pid is not None
         before = set(list_waiting(self._gates))
@@ -136,9 +136,11 @@ def faulty_system(root: Path, task: Task = gated_task.task, **options: Any) -> I
     require_kafka(in_container=False)
     gates = root.parent / "gates"
     gates.mkdir()
+
     proxies = {name: Proxy(f"127.0.0.1:{find_free_port()}", framed=True) for name in KAFKA_DETOURS}
     proxies[REDIS_DETOUR] = Proxy("", framed=False)
     system = FaultySystem(root, proxies, gates)
+
     with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as closing:
         for proxy in proxies.values():
             closing.callback(proxy.close)
@@ -158,7 +160,7 @@ def _build_settings(task: Task, options: Mapping[str, Any]) -> ResolvedSettings:
 
 
 def _build_listeners(proxies: Mapping[str, Proxy]) -> dict[str, str]:
-    """One more listener for each member with a detour: whoever comes by it is told to come again through the proxy."""
+    """One more listener for each member with a detour. It advertises the proxy, so its clients stay on the detour."""
     names = {f"DETOUR{number}": proxies[name] for number, name in enumerate(KAFKA_DETOURS)}
     usual = "PLAINTEXT://{host}:{port}", "CONTROLLER://{host}:{controller_port}"
     return {

@@ -56,13 +56,13 @@ class SilentValidator(ValidatorNode):
         pass
 
     def on_payloads(self, headers: Sequence[UpdateHeader]) -> None:
-        """Nobody listens."""
+        """Ignore it."""
 
     def on_announcement(self, record: Presence) -> None:
-        """Nobody listens."""
+        """Ignore it."""
 
     def on_commit(self) -> None:
-        """Nobody listens."""
+        """Ignore it."""
 
     def step(self) -> bool:
         return False

@@ -68,7 +68,7 @@ def build_nonsense(seed: int) -> Iterator[bytes | None]:
 def build_flood(real: UpdateHeader, count: int, identity: Identity | None, first_base: int) -> Iterator[bytes]:
     """Headers like a real one, each of another payload, and a chunk of each that does not match it.
 
-    They come from the heights on that are of use now, signed by ``identity`` or by nobody.
+    Their bases begin at ``first_base``. ``identity`` signs them; without it, their signatures are random.
     """
     rng = random.Random(count)
     for number in range(count):

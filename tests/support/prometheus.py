@@ -25,11 +25,11 @@ from tests.support.programs import find_program
 HOST = "127.0.0.1"
 START_S = 60.0
 SCRAPE_INTERVAL = "2s"
-HASTE = 30
+SPEED_UP = 30
 SHORTEST_S = 2
 SHORTEST_RANGE_S = 10
 """Prometheus reads every two seconds, and a rate needs some values."""
-FEWER = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag_seconds > 1"}
+SHORTENED_SECONDS = {"60 + 5 *": "2 + 2 *", "flobc_kafka_lag_seconds > 30": "flobc_kafka_lag_seconds > 1"}
 """Seconds that stand in the rules as plain numbers."""
 RESTARTS_RANGE = "[30m]"
 """This range stays, because a busy machine cannot start a service four times in a thirtieth of it."""
@@ -37,24 +37,24 @@ SECONDS = {"s": 1, "m": 60, "h": 3600}
 
 
 def run_promtool(*arguments: str) -> str:
-    """What promtool says; it must be content."""
+    """Return the output of promtool, which must succeed."""
     done = subprocess.run([find_program("promtool"), *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 
-def hasten(text: str) -> str:
+def accelerate(text: str) -> str:
     """The same rules with shorter times."""
 
     def shorten(seconds: float, minimum: float) -> str:
-        return f"{max(minimum, seconds / HASTE):.0f}s"
+        return f"{max(minimum, seconds / SPEED_UP):.0f}s"
 
     def shorten_range(found: re.Match[str]) -> str:
         if found[0] == RESTARTS_RANGE:
             return found[0]
         return f"[{shorten(int(found[1]) * SECONDS[found[2]], SHORTEST_RANGE_S)}]"
 
-    for given, wanted in FEWER.items():
+    for given, wanted in SHORTENED_SECONDS.items():
         text = text.replace(given, wanted)
     text = re.sub(r"\[(\d+)([smh])\]", shorten_range, text)
     return re.sub(
@@ -62,10 +62,10 @@ def hasten(text: str) -> str:
     )
 
 
-def write_hastened(rules: Sequence[Path], folder: Path) -> list[Path]:
+def write_accelerated_rules(rules: Sequence[Path], folder: Path) -> list[Path]:
     """Copy files of rules into a folder, with times a thirtieth as long."""
     for path in rules:
-        (folder / path.name).write_text(hasten(path.read_text()))
+        (folder / path.name).write_text(accelerate(path.read_text()))
     return [folder / path.name for path in rules]
 
 

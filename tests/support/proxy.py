@@ -15,8 +15,8 @@ _PIECE_BYTES = 65_536
 class Proxy:
     """Forwards TCP to ``target``; while it is cut, it silently drops what both sides send.
 
-    Kafka's requests stand behind their length in four bytes: ``framed`` forwards or swallows each of them whole.
-    Otherwise what arrives together is taken for one.
+    Kafka's requests begin with their length in four bytes: ``framed`` forwards or drops each of them whole.
+    Otherwise, the bytes that arrive together count as one request.
     """
 
     def __init__(self, target: str, *, framed: bool) -> None:

@@ -21,7 +21,7 @@ class SlowLink:
     """Forwards connections to ``target_port``. The rates are in bytes per second, for each connection.
 
     When ``sent_bytes`` passes an entry of ``cuts``, the link fails for ``outage_s``: nothing passes, and neither side
-    is told. Afterwards, all connections that were open have ended.
+    notices. Afterwards, all connections that were open have ended.
     """
 
     def __init__(self, target_port: int) -> None:

@@ -402,7 +402,7 @@ def choose_accomplices(
     clock: Scheduler,
     get_state: Callable[[], ChainState],
 ) -> dict[int, tuple[ValidatorAttack, DishonestValidator]]:
-    """Tell each dishonest validator who the other attackers are.
+    """Give each dishonest validator the keys of the other attackers.
 
     Args:
         chosen: The attack of each dishonest validator, by the validator's number.

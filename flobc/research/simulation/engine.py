@@ -87,7 +87,7 @@ class EngineDeps:
         prepared: The task, the genesis, the first model and the keys of all nodes.
         shards: The data of each node, and the test set.
         stores: Where log, blocks, payloads, models and seals are kept.
-        observer: Is told of each update, round and test.
+        observer: Is notified of each update, round and test.
         workers: The number of worker threads; 0 means one per core.
         computing: A task that trains and scores instead of the chain's task, for example in other processes.
         tests_from: The models before this height are not tested, except the first and the last.

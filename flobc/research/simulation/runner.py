@@ -196,7 +196,7 @@ def run_chain(
         simulation: The scenario from which the settings come, if there is one.
         directory: Where the run is stored or resumed, or None for a run in memory.
         callbacks: Get the row of each finished round. If one returns True, the run ends.
-        observer: Is also told what happens within a round.
+        observer: Is also notified of the events within a round.
 
     Raises:
         UsageError: If the settings are invalid, or contradict the run in ``directory``.
@@ -234,7 +234,7 @@ def run_trial(
         simulation: The scenario with its settings.
         task: The task that the settings are for.
         directory: Where the chain is stored, or None to keep it in memory.
-        observer: Is told of each update, round and test.
+        observer: Is notified of each update, round and test.
         shards: The data, if an earlier trial has loaded it.
         tests_from: The models before this height are not tested, except the first and the last.
 

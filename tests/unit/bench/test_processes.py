@@ -1,4 +1,4 @@
-"""Processes of a measurement are found by their mark, whoever started them, and none outlives it."""
+"""Processes of a measurement are found by their mark, whichever process started them, and none outlives it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_detached_child_is_found_with_its_parent(mark: str) -> None:
         actual = processes.list_marked(mark)
         assert len(actual) == 2
         assert processes.select_family(actual, parent.pid) == sorted(actual, key=lambda one: one.pid != parent.pid)
-        # They may still be starting, so two looks agree only once they have what they need.
+        # They may still be starting, so two measurements agree only once they have what they need.
         wait_until(
             lambda: (
                 processes.measure_usage(mark).rss_bytes == sum(one.rss_bytes for one in processes.list_marked(mark)) > 0

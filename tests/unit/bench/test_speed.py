@@ -83,7 +83,7 @@ def test_each_program_runs_once_a_pass_and_only_for_keys_that_are_wanted():
     }
 
 
-def test_an_unknown_comparison_is_refused_with_the_names_there_are():
+def test_an_unknown_comparison_is_refused_with_the_valid_names():
     with pytest.raises(SystemExit, match="start of flobc run"):
         speed.select_comparisons(["median", "no such comparison"])
 

@@ -1,4 +1,4 @@
-"""A report as one web page: complete, and without scripts of whoever named something in the chain."""
+"""A report as one web page: complete, and safe from scripts in the chain's names."""
 
 from __future__ import annotations
 

@@ -23,12 +23,14 @@ def expand(matrix: Item) -> list[Item]:
     """The jobs of a matrix: an included entry joins the combinations of which it changes no value, or is a new job."""
     lists = {name: values for name, values in matrix.items() if name != "include"}
     jobs = [dict(zip(lists, values, strict=True)) for values in itertools.product(*lists.values())]
+
     alone = []
     for entry in matrix["include"]:
         fitting = [job for job in jobs if all(job[name] == entry[name] for name in lists if name in entry)]
         for job in fitting:
             job.update(entry)
-        alone += [] if fitting else [entry]
+        if not fitting:
+            alone.append(entry)
     return jobs + alone
 
 

@@ -28,6 +28,7 @@ def test_only_failed_parts_are_repeated_until_a_file_changes(tmp_path: Path) -> 
     (tmp_path / "tests" / "cluster").mkdir(parents=True)
     for name in "ab":
         (tmp_path / "tests" / "cluster" / f"test_{name}.py").touch()
+
     every = ["e2e-cluster tests/cluster/test_a.py", "e2e-cluster tests/cluster/test_b.py", "check"]
     assert run() == (1, every)
     (tmp_path / "build" / "repaired").touch()

@@ -26,10 +26,11 @@ def test_blocks_states_and_log_have_the_predicted_size(trainers: int, validators
         length = len(chain.log)
         headers = [chain.update(trainer) for trainer in range(trainers)]
         votes = [Vote(header.update_id, 0, Fault.NONE, 1) for header in headers]
-        for turn, who in enumerate(chain.validators):
-            chain.say(build_batch(chain.state, who.public_key, () if turn else tuple(headers), votes), who)
+        for turn, validator in enumerate(chain.validators):
+            chain.say(build_batch(chain.state, validator.public_key, () if turn else tuple(headers), votes), validator)
         chain.assess()
         block = chain.commit()
+
     deployment = Deployment(1, trainers, validators, 1, sync=params.sync, lists=1)
     assert sizing.compute_block_bytes(deployment) == pytest.approx(len(encode(block)), rel=0.15)
     assert sizing.compute_state_bytes(deployment) == pytest.approx(len(encode(chain.state.core)), rel=0.15)

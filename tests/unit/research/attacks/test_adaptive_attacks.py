@@ -111,7 +111,7 @@ def test_each_attack_forges_only_its_part_of_the_model() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("adaptive:direction=rolback", "did you mean 'rollback'"),
         ("adaptive:wait=1", "never attack"),
@@ -120,8 +120,8 @@ def test_each_attack_forges_only_its_part_of_the_model() -> None:
         ("false_statistics", "no running statistics"),
     ],
 )
-def test_invalid_options(text: str, said: str) -> None:
-    with pytest.raises(UsageError, match=said):
+def test_invalid_options(text: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
         forge(text)
 
 

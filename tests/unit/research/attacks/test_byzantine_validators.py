@@ -23,9 +23,9 @@ SPREAD = "speeds: {training: {uniform: {from: 1s, to: 9s}}}"
 def simulate_liars(directory, attack, validators=4, share=0.25, more=""):
     """Return a simulation's last state and its blocks; verifying the chain is part of simulating it."""
     text = SIMULATION.format(attack=attack, validators=validators, share=share)
-    actual = simulate_text(text + more, directory=directory)
+    result = simulate_text(text + more, directory=directory)
     blocks = FileBlocks(directory / "blocks", b"")
-    return actual, [blocks.get(height) for height in range(1, actual.state.height + 1)]
+    return result, [blocks.get(height) for height in range(1, result.state.height + 1)]
 
 
 @pytest.mark.slow
@@ -44,8 +44,8 @@ def test_every_score_lies_in_the_range_of_the_honest_votes(tmp_path, attack, val
         assert min(scores) <= decision.score <= max(scores)
 
 
-def test_the_votes_that_were_bought_are_in_the_blocks(tmp_path) -> None:
-    """Without this the test above could pass because nobody lied."""
+def test_the_false_votes_are_in_the_blocks(tmp_path) -> None:
+    """Without this the test above could pass because no validator lied."""
     _, blocks = simulate_liars(tmp_path, "deflation")
     liar = get_validators(4)[3]
     votes = [vote for block in blocks for item in block.body.votes for vote in item.votes]
@@ -55,25 +55,25 @@ def test_the_votes_that_were_bought_are_in_the_blocks(tmp_path) -> None:
 
 def test_two_seals_are_evidence_and_cost_a_validator_its_votes(tmp_path) -> None:
     # CHAIN-12
-    actual, blocks = simulate_liars(tmp_path, "equivocating")
+    result, blocks = simulate_liars(tmp_path, "equivocating")
     liar = get_validators(4)[3]
-    assert actual.state.core.muted == (liar,)
+    assert result.state.core.muted == (liar,)
     heights = [block.height for block in blocks if block.body.evidence]
     assert len(heights) == 1
     for block in blocks[heights[0] :]:
         assert liar not in {vote.validator for item in block.body.votes for vote in item.votes}
 
 
-def test_who_equivocates_forks_nothing(tmp_path) -> None:
+def test_an_equivocating_validator_causes_no_fork(tmp_path) -> None:
     # CHAIN-6
-    actual, blocks = simulate_liars(tmp_path, "equivocating")
-    assert actual.verify(full=False).height == actual.state.height == len(blocks) == 4
+    result, blocks = simulate_liars(tmp_path, "equivocating")
+    assert result.verify(full=False).height == result.state.height == len(blocks) == 4
     for block in blocks:
         assert len({seal.header for seal in block.certificate}) == 1
         assert len({seal.validator for seal in block.certificate}) >= get_quorum(4)
 
 
-def test_a_lazy_copy_votes_as_somebody_honest_did(tmp_path) -> None:
+def test_a_lazy_copy_votes_as_an_honest_validator_did(tmp_path) -> None:
     _, blocks = simulate_liars(tmp_path, "lazy_copy:wait_ms=200", more=SPREAD)
     lazy = get_validators(4)[3]
     copied = 0

@@ -56,7 +56,7 @@ def test_min_max_is_as_far_as_two_honest_ones_and_no_farther() -> None:
     assert max(np.linalg.norm(farther - update) for update in updates) > limit
 
 
-def test_a_copycat_hands_in_what_another_did() -> None:
+def test_a_copycat_publishes_the_update_of_another_trainer() -> None:
     known = build_knowledge()
     assert (forge("copycat", known, index=9) == known.vectors[2]).all()
 

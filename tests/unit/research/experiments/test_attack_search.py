@@ -98,6 +98,7 @@ def test_the_command_reports_a_worst_case_that_can_be_repeated(tmp_path: Path, p
     options = [word for name, value in (CHAIN | {"seeds": 2}).items() for word in (f"--{name}", str(value))]
     words = ["--task", NAME, "--family", f"{plugin}:Turn", "--trials", "3", "--out", str(tmp_path / "out"), "--json"]
     assert main(["search-attacks", *options, *words]) == 0
+
     found = json.loads(capsys.readouterr().out)
     trials, repeated = (
         list(csv.DictReader((tmp_path / "out" / name).read_text().splitlines()))
@@ -105,11 +106,13 @@ def test_the_command_reports_a_worst_case_that_can_be_repeated(tmp_path: Path, p
     )
     assert abs(float(trials[0]["lost"])) < 3  # the defaults are honest
     assert ({row["seed"] for row in trials}, {row["seed"] for row in repeated}) == ({"0"}, {"1", "2"})
+
     own = [row for row in repeated if row["attack"] == found["attack"]]
     assert found["lost"] == pytest.approx(fmean(float(row["lost"]) for row in own))
     assert found["lost"] > 30
     assert f"costs {found['lost']:.2f}**" in Path(found["report"]).read_text()
     assert all((tmp_path / "out" / name).stat().st_size for name in ("trials.png", "curves.png"))
+
     history = run(scenario=shlex.split(found["command"])[3], workers=1).history
     worst = max(own, key=lambda row: float(row["lost"]))
     assert 100 * fmean(row["accuracy"] for row in history[-3:]) == pytest.approx(float(worst["attacked"]))
@@ -179,7 +182,7 @@ def test_newcomers_attack_once_they_have_joined(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         ({"families": "adaptiv"}, "did you mean 'adaptive'"),
         ({"families": "adaptive:harm=x"}, "a number of at least 0 for harm"),
@@ -191,10 +194,10 @@ def test_newcomers_attack_once_they_have_joined(tmp_path: Path) -> None:
         ({"scenario": {"attacks": {"validators": ["silent"]}}}, "chosen by the search"),
     ],
 )
-def test_invalid_request_writes_nothing(changes: dict, said: str, tmp_path: Path, plugin: Path) -> None:
+def test_invalid_request_writes_nothing(changes: dict, message: str, tmp_path: Path, plugin: Path) -> None:
     if "families" in changes:
         changes = {"families": changes["families"].replace("PLUGIN", str(plugin))}
-    with pytest.raises(UsageError, match=said):
+    with pytest.raises(UsageError, match=message):
         search_attacks(task=task, out=tmp_path / "out", **CHAIN | changes)
     assert not (tmp_path / "out").exists()
 

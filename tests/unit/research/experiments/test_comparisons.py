@@ -50,6 +50,7 @@ def test_each_attack_is_a_trial_and_the_report_shows_the_worst(tmp_path: Path) -
     ]
     assert STRONG in trials[2].text
     assert read_simulation("trial.yaml", trials[2].text).settings.rounds == 7
+
     store = TrialStore(tmp_path, SEARCH)
     for trial, accuracy in zip(trials, (0.9, 0.4, 0.8), strict=True):  # a weak attack may pass where a strong one fails
         store.save(trial, make_result([accuracy]).record, ResourceUsage(trial.digest, 1.0, 1, "a machine", "here"))
@@ -87,15 +88,15 @@ def test_rounds_to_the_baseline_of_the_same_seed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "said"),
+    ("old", "new", "message"),
     [
         ("    baseline: {attack: none}\n", "", "requires a baseline"),
         ("{attack: none}", "{attack: nobody}", "The axis attack has none, flip"),
         (WEAK, "sign_flop", "did you mean 'sign_flip'"),
     ],
 )
-def test_invalid_comparisons(old: str, new: str, said: str) -> None:
-    with pytest.raises(UsageError, match=said):
+def test_invalid_comparisons(old: str, new: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
         read_experiment("search.yaml", SEARCH.replace(old, new))
 
 

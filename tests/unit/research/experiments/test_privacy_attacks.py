@@ -27,7 +27,7 @@ CONVOLUTIONS = TorchTask("convolutions", build_small_cnn, load_digits, input_sha
 def train(
     task: TorchTask, examples: Examples, settings: TrainSettings = ONE_STEP
 ) -> tuple[ObservedChange, BackgroundKnowledge]:
-    """The change that a training causes, and what everybody knows."""
+    """The change that a training causes, and what every attacker knows."""
     base = task.initial_vector(1)
     difference = task.train(base, examples, settings, seed=1).vector - base
     background = BackgroundKnowledge(task, build_model_spec(task.model_info(), 1 << 17), settings, DIGITS.validation)
@@ -47,7 +47,7 @@ def train(
         ("gradient", PERCEPTRON, 2, 100),
     ),
 )
-def test_images_come_back_from_one_step(attack: str, task: TorchTask, count: int, minimum: float) -> None:
+def test_images_are_recovered_from_one_step(attack: str, task: TorchTask, count: int, minimum: float) -> None:
     private, others = DIGITS.train[:count], [DIGITS.test[:100]]
     change, background = train(task, private)
     finding = PRIVACY_ATTACKS[attack](change, background)
@@ -57,7 +57,7 @@ def test_images_come_back_from_one_step(attack: str, task: TorchTask, count: int
     assert guessed <= 10
 
 
-def test_no_image_comes_back_from_an_unrelated_change() -> None:
+def test_no_image_is_recovered_from_an_unrelated_change() -> None:
     private = DIGITS.train[:8]
     change, background = train(PERCEPTRON, private)
     unrelated = dataclasses.replace(change, difference=np.ascontiguousarray(change.difference[::-1]))
@@ -78,7 +78,7 @@ def test_all_labels_of_one_step_are_named(task: TorchTask) -> None:
         assert (finding.guess([DIGITS.test[:8], DIGITS.test[8:16]]) or 0) < 80
 
 
-def test_members_are_told_from_strangers() -> None:
+def test_members_are_distinguished_from_other_examples() -> None:
     private, others = DIGITS.train[:8], DIGITS.test
     change, background = train(PERCEPTRON, private)
     members, sure = (PRIVACY_ATTACKS[name](change, background) for name in ("members", "sure_members"))

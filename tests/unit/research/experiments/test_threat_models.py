@@ -39,12 +39,16 @@ class Chains:
                 encryption=payloads == "encrypted",
                 directory=root / "chain",
             )
+
             chain, genesis = ObservedChain(root / "chain", result.prepared, root), result.prepared.genesis
             reader = chain.open()
             last = self.rounds[payloads] = read_last_round(genesis, reader.records(), reader.model)
+
             self.keys = [key.public_key for key in result.prepared.trainers]
-            for name, hold in POSITIONS.items():
-                self.found[payloads, name] = list_changes(genesis, hold(chain), result.prepared.settings.training, last)
+            for name, build_view in POSITIONS.items():
+                self.found[payloads, name] = list_changes(
+                    genesis, build_view(chain), result.prepared.settings.training, last
+                )
 
     def list_trainers(self, payloads: str, position: str) -> set[frozenset[int]]:
         """The groups of trainers whose common change this party knows."""
@@ -57,11 +61,11 @@ def chains(tmp_path_factory: pytest.TempPathFactory) -> Chains:
 
 
 @pytest.mark.parametrize("position", POSITIONS)
-def test_everybody_reads_every_open_update(chains: Chains, position: str) -> None:
+def test_every_party_reads_every_open_update(chains: Chains, position: str) -> None:
     assert chains.list_trainers("open", position) == {frozenset({index}) for index in range(TRAINERS)}
 
 
-def test_an_encrypted_update_is_read_by_validators_and_whom_they_allow_it(chains: Chains) -> None:
+def test_only_validators_and_their_auditors_read_an_encrypted_update(chains: Chains) -> None:
     everyone, last = frozenset(range(TRAINERS)), TRAINERS - 1
     for position in STRANGERS:
         assert chains.list_trainers("encrypted", position) == {everyone}

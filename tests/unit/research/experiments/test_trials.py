@@ -122,7 +122,7 @@ def test_params_that_contain_keys_tell_trials_apart() -> None:
     assert len({trial.digest for trial in list_all(text)}) == 4
 
 
-def test_a_data_set_that_is_not_here_is_told_before_anything_is_done(tmp_path: Path) -> None:
+def test_a_missing_data_set_is_reported_before_anything_is_done(tmp_path: Path) -> None:
     """Else trials fail one after the other, and half a page is written."""
     data, out = tmp_path / "data", tmp_path / "out"
     text = TINY.replace("examples.numpy_task:task", "mnist:mlp")
@@ -136,7 +136,7 @@ def test_a_data_set_that_is_not_here_is_told_before_anything_is_done(tmp_path: P
     assert not out.exists()
 
 
-def test_trials_that_are_there_need_no_data_set(tmp_path: Path) -> None:
+def test_stored_trials_need_no_data_set(tmp_path: Path) -> None:
     data = tmp_path / "data"
     trials = list_all(TINY.replace("examples.numpy_task:task", "mnist:mlp"), Overrides(data_directory=data))
     (tmp_path / "trials").mkdir()

@@ -10,7 +10,7 @@ def run_all(clock: VirtualScheduler) -> None:
     assert not clock.run_until(lambda: False)
 
 
-def test_a_fast_clock_rings_early() -> None:
+def test_the_timer_of_a_fast_clock_fires_early() -> None:
     with ThreadPoolExecutor(1) as executor:
         simulation = VirtualScheduler(executor)
         rung: list[int] = []

@@ -59,7 +59,7 @@ def test_probabilities_are_met() -> None:
     assert sum(is_drawn(100_000, 1, index) for index in range(DRAWS)) == pytest.approx(DRAWS / 10, rel=0.2)
 
 
-def test_a_share_is_the_nearest_whole_number_but_somebody() -> None:
+def test_a_share_is_rounded_to_the_nearest_number_but_at_least_one() -> None:
     assert len(choose_share(300_000, 10, 1, "x")) == 3
     assert len(choose_share(1, 10, 1, "x")) == 1
     assert choose_share(1_000_000, 3, 1, "x") == (0, 1, 2)

@@ -1,4 +1,4 @@
-"""CHAIN-19: what no round sends is in the genesis all the same, so nobody takes part with another backbone."""
+"""CHAIN-19: what no round sends is in the genesis all the same, so no node takes part with another backbone."""
 
 from dataclasses import replace
 
@@ -45,7 +45,7 @@ def test_another_backbone_makes_another_chain():
     assert first.model.size == 18
 
 
-def test_nobody_takes_part_with_another_backbone(tmp_path):
+def test_a_task_with_another_backbone_is_refused(tmp_path):
     run(ASKED, task=build_task(1.0), directory=tmp_path)
     run(ASKED, task=build_task(1.0), directory=tmp_path, rounds=2)
     with pytest.raises(UsageError, match=r"frozen tensor 0.weight of head has other values"):

@@ -18,6 +18,7 @@ def test_where_updates_are_does_not_change_the_chain(
 ) -> None:
     settings = build_settings(params={"payloads": payloads})
     expected = run_exactly(settings, task=task).state.head_digest
+
     monkeypatch.setattr(stores, "_SMALL_BYTES", 0)
     monkeypatch.setattr(stores, "_LARGE_BYTES", 0)
     monkeypatch.setattr(memory_budget.tempfile, "tempdir", str(tmp_path))
@@ -26,6 +27,7 @@ def test_where_updates_are_does_not_change_the_chain(
     assert result.state.head_digest == expected
     assert list(tmp_path.glob("flobc-*/payloads/*"))
     assert result.verify().complete
+
     del result
     gc.collect()
     assert not list(tmp_path.iterdir())

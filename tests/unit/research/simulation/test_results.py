@@ -25,16 +25,16 @@ def read_rows(path: Path) -> list[dict[str, str]]:
 
 def test_files_hold_what_was_found(tmp_path: Path) -> None:
     scenario = ATTACKED.replace("rounds: 3", "rounds: 6")
-    actual = simulate_text(scenario, directory=tmp_path)
+    result = simulate_text(scenario, directory=tmp_path)
     rounds, trainers = read_rows(tmp_path / "results.csv"), read_rows(tmp_path / "trainers.csv")
     data = json.loads((tmp_path / "results.json").read_text())
     assert [int(row["height"]) for row in rounds] == [row["height"] for row in data["rounds"]] == [1, 2, 3, 4, 5, 6]
-    assert [int(row["virtual_ms"]) for row in rounds] == [row.virtual_ms for row in actual.reports.values()]
+    assert [int(row["virtual_ms"]) for row in rounds] == [row.virtual_ms for row in result.reports.values()]
     rejected = sum(int(row["rejected_low_trust"]) for row in rounds)
     assert rejected == sum(int(row["rejected"]) for row in trainers) > 0
     assert sum(int(row["accepted"]) for row in rounds) == sum(int(row["accepted"]) for row in trainers)
     assert [row["attack"] for row in trainers] == [""] * 4 + ["sign_flip"] * 2
-    assert data["head"] == actual.state.head_digest.hex()
+    assert data["head"] == result.state.head_digest.hex()
     assert data["settings"]["params"]["sync"]["scheme"] == "bsp"
     assert data["scenario"] == scenario
 
@@ -59,11 +59,11 @@ def test_a_chain_that_stops_leaves_the_rounds_that_it_made(tmp_path: Path) -> No
 @pytest.mark.parametrize("payloads", ["open", "encrypted"])
 def test_an_update_that_cannot_be_encoded_is_published_with_its_true_root(tmp_path: Path, payloads: str) -> None:
     root = tmp_path / "run"
-    actual = run(
+    result = run(
         task=build_task(), directory=root, rounds=2, trainers=4, attack="nan@0.25", encryption=payloads == "encrypted"
     )
     reader = open_chain(root)
-    rejected = [reader.payload(item.update) for block in actual.blocks for item in block.rejected]
+    rejected = [reader.payload(item.update) for block in result.blocks for item in block.rejected]
     assert rejected
     assert all(payload is not None and is_genuine(payload) for payload in rejected)
 

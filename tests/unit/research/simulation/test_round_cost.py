@@ -85,10 +85,12 @@ def test_shortcuts_save_work_and_give_the_same_chain(monkeypatch: pytest.MonkeyP
     count_calls(EncodedSource, "read")
     count_calls(LocalScorer, "score")
     head, fewer = run_chain()
+
     monkeypatch.setattr(LearningEngine, "remember_faultless", lambda *_: None)
     monkeypatch.setattr(engine, "DECODED_BYTES", 0)
     monkeypatch.setattr(engine, "can_check_together", lambda _: False)
     plain_head, more = run_chain()
+
     assert head == plain_head
     assert (fewer["check"], more["check"]) == (2 * 7, 2 * 70)
     assert fewer["read"] < more["read"]

@@ -42,7 +42,7 @@ MISTAKES = {
     "word for a number": ("run:\n  trainers: many", 2, "run.trainers", "a whole number from 1"),
     "negative number": ("run:\n  rounds: -1", 2, "run.rounds", "not '-1'"),
     "fraction for a number": ("run:\n  validators: 2.5", 2, "run.validators", "a whole number"),
-    "nobody": ("run:\n  trainers: 0", 2, "run.trainers", "from 1"),
+    "no trainers": ("run:\n  trainers: 0", 2, "run.trainers", "from 1"),
     "seed too large": ("run:\n  seed: 9223372036854775808", 2, "run.seed", "a whole number from 0"),
     "time without unit": ("run:\n  round_timeout: 60", 2, "run.round_timeout", "did you mean 60s?"),
     "time in a strange unit": (
@@ -57,7 +57,7 @@ MISTAKES = {
     "share without percent": ("network:\n  loss: 5", 2, "network.loss", "did you mean 5%?"),
     "share as a fraction": ("network:\n  loss: 0.05", 2, "network.loss", "did you mean 0.05%?"),
     "share above all": ("run:\n  participation: 120%", 2, "run.participation", "to 100%"),
-    "share of nobody": ("run:\n  participation: 0%", 2, "run.participation", "from 0.0001%"),
+    "share of zero": ("run:\n  participation: 0%", 2, "run.participation", "from 0.0001%"),
     "everything lost": ("network:\n  loss: 100%", 2, "network.loss", "from 0% to 90%"),
     "time for a share": ("speeds:\n  variation: 2s", 2, "speeds.variation", "a share"),
     "bandwidth without unit": (
@@ -134,7 +134,7 @@ MISTAKES = {
         "attacks.validators.0",
         "did you mean 'silent'?",
     ),
-    "option that an attack has not": (
+    "option of an attack without options": (
         "attacks:\n  validators: ['silent:loud=1']",
         2,
         "attacks.validators.0",
@@ -158,7 +158,7 @@ MISTAKES = {
         "churn.events.0",
         "lacks the key at",
     ),
-    "event for nobody": ("churn:\n  events:\n    - {at: 1s, what: crash}", 3, "churn.events.0", "names no node"),
+    "event without nodes": ("churn:\n  events:\n    - {at: 1s, what: crash}", 3, "churn.events.0", "names no node"),
     "empty list of nodes": (
         "churn:\n  events:\n    - {at: 1s, what: crash, trainers: []}",
         3,
@@ -171,25 +171,25 @@ MISTAKES = {
         "churn.events.0.trainers",
         "did you mean 'all'?",
     ),
-    "a node that is not there": (
+    "a node that does not exist": (
         "run: {trainers: 3}\nchurn:\n  events:\n    - {at: 1s, what: crash, trainers: [3]}",
         4,
         "churn.events.0.trainers",
         "0 to 2",
     ),
-    "return of who runs": (
+    "return of a running node": (
         "churn:\n  events:\n    - {at: 1s, what: return, trainers: [0]}",
         3,
         "churn.events.0.what",
         "trainer 0, which runs",
     ),
-    "crash of who does not run": (
+    "leave of a stopped node": (
         "churn:\n  events:\n    - {at: 1s, what: crash, trainers: [0]}\n    - {at: 2s, what: leave, trainers: [0]}",
         4,
         "churn.events.1.what",
         "trainer 0, which does not run",
     ),
-    "join of who was there": (
+    "join of a node that has run": (
         "churn:\n  events:\n    - {at: 1s, what: crash, trainers: [0]}\n    - {at: 2s, what: join, trainers: [0]}",
         4,
         "churn.events.1.what",
@@ -208,7 +208,7 @@ MISTAKES = {
         "partitions.0.to",
         "later than the partition's from",
     ),
-    "partition of nobody": ("partitions:\n  - {from: 1s, to: 5s}", 2, "partitions.0", "names no node"),
+    "partition without nodes": ("partitions:\n  - {from: 1s, to: 5s}", 2, "partitions.0", "names no node"),
     "partitions as a map": ("partitions:\n  from: 1s", 1, "partitions", "must be a list of maps"),
     "more stragglers than trainers": (
         "speeds:\n  stragglers:\n    - {share: 60%, factor: 2}\n    - {share: 50%, factor: 3}",
@@ -253,8 +253,8 @@ MISTAKES = {
         "training.momentum",
         "or choose --optimizer sgd",
     ),
-    "open to nobody": ("run:\n  admission: open", 2, "run.admission", "churn.events"),
-    "invitations to nobody": ("run:\n  admission: invite", 2, "run.admission", "churn.events"),
+    "open admission without joins": ("run:\n  admission: open", 2, "run.admission", "churn.events"),
+    "invitations without joins": ("run:\n  admission: invite", 2, "run.admission", "churn.events"),
     "invitations where all may join": (
         "run:\n  admission: open\n  invited: 3\nchurn:\n  events: [{at: 1s, what: join, trainers: [0]}]",
         3,

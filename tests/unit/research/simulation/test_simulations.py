@@ -15,17 +15,17 @@ BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 6
 
 
 def test_a_quiet_simulation_learns() -> None:
-    actual = simulate_text(TINY)
-    rows = list(actual.reports.values())
+    result = simulate_text(TINY)
+    rows = list(result.reports.values())
     assert [row.block.height for row in rows] == [1, 2, 3]
     for row in rows:
         assert (row.block.accepted, row.block.rejected, row.awake, row.block.closing) == (4, {}, 4, "complete")
-    assert actual.history[-1]["accuracy"] == actual.test_accuracy > 0.9
+    assert result.history[-1]["accuracy"] == result.test_accuracy > 0.9
     assert [row.virtual_ms for row in rows] == sorted({row.virtual_ms for row in rows})
-    assert actual.verify(full=False).height == 3
-    assert actual.verify(full=False).head.hex() == actual.state.head_digest.hex() == rows[-1].block.head
-    assert sum(row["trust_share"] for row in actual.trainers) == pytest.approx(1)
-    assert [row["accepted"] for row in actual.trainers] == [3, 3, 3, 3]
+    assert result.verify(full=False).height == 3
+    assert result.verify(full=False).head.hex() == result.state.head_digest.hex() == rows[-1].block.head
+    assert sum(row["trust_share"] for row in result.trainers) == pytest.approx(1)
+    assert [row["accepted"] for row in result.trainers] == [3, 3, 3, 3]
 
 
 @pytest.mark.slow
@@ -68,22 +68,22 @@ def test_a_crashed_trainer_is_missing_until_it_returns() -> None:
 
 
 def test_a_trainer_that_joins_an_open_chain_is_admitted_on_probation() -> None:
-    actual = simulate_text(
+    result = simulate_text(
         TINY.replace("rounds: 3", "rounds: 6, round_timeout: 3s, admission: open")
         + "churn: {events: [{at: 1500ms, what: join, trainers: [3]}]}"
     )
-    late = actual.trainers[3]
-    assert bytes.fromhex(late["key"]) not in actual.state.genesis.trainers
+    late = result.trainers[3]
+    assert bytes.fromhex(late["key"]) not in result.state.genesis.trainers
     assert late["accepted"] >= 2
-    assert late["trust_share"] < min(row["trust_share"] for row in actual.trainers[:3])
+    assert late["trust_share"] < min(row["trust_share"] for row in result.trainers[:3])
 
 
 def test_a_chain_outlives_a_validator_that_crashes_and_catches_up() -> None:
     events = "{at: 1200ms, what: crash, validators: [0]}, {at: 4s, what: return, validators: [0]}"
-    actual = simulate_text(TINY.replace("rounds: 3", "rounds: 8") + f"churn: {{events: [{events}]}}")
-    first = actual.state.genesis.validators
-    sealed = {seal.validator for seal in actual.state.head.certificate}
-    assert actual.state.height == 8
+    result = simulate_text(TINY.replace("rounds: 3", "rounds: 8") + f"churn: {{events: [{events}]}}")
+    first = result.state.genesis.validators
+    sealed = {seal.validator for seal in result.state.head.certificate}
+    assert result.state.height == 8
     assert sealed <= set(first)
 
 
@@ -92,14 +92,14 @@ def test_nodes_that_crash_again_and_again_stop_nothing() -> None:
     assert simulate_text(BAP + f"churn: {{rates: [{rates}]}}").state.height == 6
 
 
-def test_a_partition_holds_its_nodes_back_and_nobody_else() -> None:
+def test_a_partition_holds_back_only_its_own_nodes() -> None:
     cut = "partitions: [{from: 1s, to: 8s, trainers: [0, 1], validators: [3]}]"
-    actual = simulate_text(BAP.replace("rounds: 6", "rounds: 9") + cut)
-    rows = list(actual.reports.values())
+    result = simulate_text(BAP.replace("rounds: 6", "rounds: 9") + cut)
+    rows = list(result.reports.values())
     during = [row for row in rows if 2_000 < row.virtual_ms < 8_000]
     assert during
     assert all(row.block.accepted <= 4 for row in during)
-    assert all(actual.trainers[index]["accepted"] for index in (0, 1))
+    assert all(result.trainers[index]["accepted"] for index in (0, 1))
 
 
 def test_without_a_quorum_the_chain_stops_and_says_so() -> None:
@@ -110,46 +110,46 @@ def test_without_a_quorum_the_chain_stops_and_says_so() -> None:
 
 def test_one_dishonest_validator_of_four_changes_no_outcome() -> None:
     for attack in ("silent", "random"):
-        actual = simulate_text(TINY + f"attacks: {{validators: [{attack}@0.25]}}")
-        assert [row.block.accepted for row in actual.reports.values()] == [4, 4, 4]
+        result = simulate_text(TINY + f"attacks: {{validators: [{attack}@0.25]}}")
+        assert [row.block.accepted for row in result.reports.values()] == [4, 4, 4]
 
 
 def test_attacking_trainers_are_those_with_the_highest_numbers() -> None:
-    actual = simulate_text(BAP.replace("rounds: 6", "rounds: 10") + "attacks: {trainers: ['sign_flip:factor=5@0.34']}")
-    assert [row["attack"] for row in actual.trainers] == [""] * 4 + ["sign_flip"] * 2
-    assert sum(row["rejected"] for row in actual.trainers[4:]) >= 4
-    assert {"low_trust"} <= {reason for row in actual.reports.values() for reason in row.block.rejected}
+    result = simulate_text(BAP.replace("rounds: 6", "rounds: 10") + "attacks: {trainers: ['sign_flip:factor=5@0.34']}")
+    assert [row["attack"] for row in result.trainers] == [""] * 4 + ["sign_flip"] * 2
+    assert sum(row["rejected"] for row in result.trainers[4:]) >= 4
+    assert {"low_trust"} <= {reason for row in result.reports.values() for reason in row.block.rejected}
 
 
 def test_validators_whose_clocks_are_off_agree_all_the_same() -> None:
-    actual = simulate_text(TINY + "clocks: {drift: 30%, offset: 1min}")
-    assert [row.block.accepted for row in actual.reports.values()] == [4, 4, 4]
+    result = simulate_text(TINY + "clocks: {drift: 30%, offset: 1min}")
+    assert [row.block.accepted for row in result.reports.values()] == [4, 4, 4]
 
 
 @pytest.mark.slow
 def test_only_a_share_is_awake_and_takes_turns() -> None:
-    actual = simulate_text(
+    result = simulate_text(
         "run: {trainers: 40, validators: 4, rounds: 6, sync: bsp, round_timeout: 4s, participation: 10%}\n"
         "speeds: {training: 1s}"
     )
-    rows = list(actual.reports.values())
+    rows = list(result.reports.values())
     assert all(row.block.accepted <= 4 for row in rows)
     assert max(row.awake for row in rows) <= 8
-    trained = [row["trainer"] for row in actual.trainers if row["accepted"]]
+    trained = [row["trainer"] for row in result.trainers if row["accepted"]]
     assert 10 < len(trained) < 30
 
 
 @pytest.mark.slow
 def test_lost_doubled_and_reordered_messages_change_no_record_twice() -> None:
     rough = "network: {loss: 20%, retry: 100ms, duplication: 50%, reordering: 50%, held_back: 200ms}"
-    actual = simulate_text(BAP + rough)
-    assert actual.verify(full=False).rejected_records > 0
-    assert all(row.block.accepted for row in actual.reports.values())
+    result = simulate_text(BAP + rough)
+    assert result.verify(full=False).rejected_records > 0
+    assert all(row.block.accepted for row in result.reports.values())
 
 
 def test_shards_are_those_of_a_run() -> None:
-    actual = simulate_text(TINY + "data: {partition: 'dirichlet:0.3'}")
-    sizes = [row["examples"] for row in actual.trainers]
+    result = simulate_text(TINY + "data: {partition: 'dirichlet:0.3'}")
+    sizes = [row["examples"] for row in result.trainers]
     assert sum(sizes) == 300
     assert len(set(sizes)) > 1
     splits = numpy_task.load(DataSource(None))

@@ -19,10 +19,10 @@ ATTACKERS = {derive_identity(0, "trainer", number).public_key for number in (4, 
 
 def find_decisions(directory, text):
     """Return what was decided on the attackers' updates, and how well the simulation learnt."""
-    actual = simulate_text(text, directory=directory)
+    result = simulate_text(text, directory=directory)
     blocks = FileBlocks(directory / "blocks", b"")
     decisions = [item for height in range(1, 13) for item in blocks.get(height).body.decisions]
-    return [item for item in decisions if item.trainer in ATTACKERS], actual.test_accuracy
+    return [item for item in decisions if item.trainer in ATTACKERS], result.test_accuracy
 
 
 @pytest.fixture(scope="module")

@@ -22,9 +22,9 @@ NUMBERS = {derive_identity(0, "trainer", number).public_key: number for number i
 
 def flood(directory, admission="open", more="max_joins: 3, max_trainers: 15", attack="sign_flip"):
     """Let twelve newcomers flood a chain of six; return its end and its blocks."""
-    actual = simulate_text(SIMULATION.format(admission=admission, more=more, attack=attack), directory=directory)
+    result = simulate_text(SIMULATION.format(admission=admission, more=more, attack=attack), directory=directory)
     blocks = FileBlocks(directory / "blocks", b"")
-    return actual, [blocks.get(height) for height in range(1, actual.state.height + 1)]
+    return result, [blocks.get(height) for height in range(1, result.state.height + 1)]
 
 
 def count_admissions(state):
@@ -33,10 +33,10 @@ def count_admissions(state):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("admission", ["open", "invite"])
-def test_caps_hold_whoever_floods(tmp_path, admission) -> None:
+def test_caps_hold_under_a_flood_of_joins(tmp_path, admission) -> None:
     # CHAIN-9
-    actual, _ = flood(tmp_path, admission)
-    admitted = count_admissions(actual.state)
+    result, _ = flood(tmp_path, admission)
+    admitted = count_admissions(result.state)
     assert admitted.total() == 15 - HONEST
     assert max(admitted.values()) == 3
 
@@ -44,8 +44,8 @@ def test_caps_hold_whoever_floods(tmp_path, admission) -> None:
 @pytest.mark.slow
 def test_an_invitation_lets_in_as_many_as_it_is_for(tmp_path) -> None:
     # CHAIN-9
-    actual, _ = flood(tmp_path, "invite", "invited: 4")
-    assert count_admissions(actual.state).total() == 4
+    result, _ = flood(tmp_path, "invite", "invited: 4")
+    assert count_admissions(result.state).total() == 4
 
 
 @pytest.mark.slow
@@ -54,7 +54,7 @@ def test_an_invitation_lets_in_as_many_as_it_is_for(tmp_path) -> None:
 )
 def test_all_probation_together_weighs_a_fifth(tmp_path, attack) -> None:
     # TRUST-18, TRUST-19
-    actual, blocks = flood(tmp_path, attack=attack)
+    result, blocks = flood(tmp_path, attack=attack)
     used: Counter[int] = Counter()
     seen = 0
     for block in blocks:
@@ -65,4 +65,4 @@ def test_all_probation_together_weighs_a_fifth(tmp_path, attack) -> None:
             assert sum(weights[number] for number in probation) <= sum(weights.values()) * 0.2 + len(weights)
         used.update(weights)
     assert seen
-    assert actual.test_accuracy > 0.9
+    assert result.test_accuracy > 0.9

@@ -90,7 +90,7 @@ def test_one_pass_for_all_that_wait_when_the_first_is_due(simulation: Simulation
     assert simulation.arrivals == [(100, 1), (200, 2), (300, 0)]
 
 
-def test_who_begins_later_is_computed_later(simulation: Simulation) -> None:
+def test_a_training_that_begins_later_is_computed_later(simulation: Simulation) -> None:
     simulation.add(0, 100)
     simulation.clock.call_later(50, lambda: simulation.add(1, 100))
     simulation.clock.call_later(150, lambda: simulation.add(2, 10))
@@ -107,7 +107,7 @@ def test_a_training_that_is_due_before_those_that_wait_begins_them_all(simulatio
     assert simulation.arrivals == [(30, 1), (500, 0)]
 
 
-def test_what_nobody_wants_any_more_is_not_computed(simulation: Simulation) -> None:
+def test_an_unwanted_training_is_not_computed(simulation: Simulation) -> None:
     simulation.add(0, 100, wanted=False)
     simulation.add(1, 200)
     run_all(simulation)
@@ -126,7 +126,7 @@ def test_passes_and_blocks_are_bounded(simulation: Simulation, monkeypatch: pyte
     assert simulation.arrivals == [(100 + number, number) for number in range(10)]
 
 
-def test_alike_shards_are_trained_together(simulation: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shards_of_equal_size_are_trained_together(simulation: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trainings, "MAX_PASS", 2)
     seen: list[set[int]] = []
     train_many = simulation.task.train_many

@@ -84,7 +84,7 @@ class ThreeVotes:
         return parent
 
 
-class Kept:
+class RecordingLog:
     """A log that keeps what it is given."""
 
     def __init__(self) -> None:
@@ -103,7 +103,7 @@ def build_batch(*votes):
 
 
 def test_silence_sends_nothing_and_is_never_answered() -> None:
-    log, validator = Kept(), build_accomplice()
+    log, validator = RecordingLog(), build_accomplice()
     answer = Silent().wrap_log(log, validator).append(b"", b"record")
     assert not answer.done()
     assert not log.records
@@ -130,13 +130,13 @@ def test_random_scores_are_votes_that_the_chain_counts() -> None:
         (Deflation(), (-1_000_000, Fault.NON_FINITE), (-1_000_000, Fault.NONE)),
     ],
 )
-def test_friends_are_favoured_and_rivals_wronged(attack, friend, rival) -> None:
+def test_attackers_are_scored_up_and_honest_trainers_down(attack, friend, rival) -> None:
     votes = attack.wrap_scorer(ThreeVotes(), build_accomplice()).score(build_duties(), 40)
     assert [vote and (vote.score, vote.fault) for vote in votes] == [friend, rival, None]
 
 
 @pytest.mark.parametrize("attack", [RandomScores(), Inflation(), Deflation(), LazyCopy()])
-def test_whoever_votes_falsely_computes_all_else_as_it_should(attack) -> None:
+def test_a_validator_with_false_votes_computes_all_else_honestly(attack) -> None:
     scorer = attack.wrap_scorer(ThreeVotes(), build_accomplice())
     assert (scorer.max_jobs, scorer.batch_size) == (3, 7)
     assert scorer.aggregate(None, b"model") == b"model"
@@ -144,15 +144,17 @@ def test_whoever_votes_falsely_computes_all_else_as_it_should(attack) -> None:
         scorer.evaluate(None)
 
 
-def test_who_equivocates_signs_both_of_what_excludes_each_other() -> None:
-    log = Kept()
+def test_an_equivocating_validator_signs_both_of_two_conflicting_records() -> None:
+    log = RecordingLog()
     wrapped = Equivocating().wrap_log(log, build_accomplice())
     seal = sign(Seal(CHAIN, ME, 1, b"h" * 32), IDENTITY)
     ready = sign(Ready(CHAIN, ME, 1, b"h" * 32, RoundResult(MODEL)), IDENTITY)
     timeout = sign(Timeout(CHAIN, ME, 1, 0), IDENTITY)
+
     for record in (seal, ready, timeout):
         wrapped.append(b"", encode_record(record))
     wrapped.append(b"", build_batch(Vote(UPDATE, 7_000, Fault.NONE, 40)))
+
     assert log.records[:5:2] == [seal, ready, timeout]
     assert log.records[1].header == log.records[3].header != seal.header
     assert [record.ballots[0].verdicts[0].score for record in log.records[5:]] == [7_000, -7_000]
@@ -162,14 +164,16 @@ def test_who_equivocates_signs_both_of_what_excludes_each_other() -> None:
 def test_a_lazy_copy_waits_and_votes_as_others_did() -> None:
     own = Verdict(3_000, Fault.NONE, 1)
     others = {ME: own, b"b" * 32: Verdict(9_000, Fault.NONE, 60), b"d" * 32: Verdict(5_000, Fault.NONE, 50)}
-    clock, log = HandScheduler(), Kept()
+    clock, log = HandScheduler(), RecordingLog()
     validator = build_accomplice(clock, dict(sorted(others.items())))
     drawn = LazyCopy().wrap_scorer(ThreeVotes(), validator).score(build_duties()[:1], 40)
     first = min(set(others) - {ME})
     later = replace(drawn[0], update=LATER)
+
     answer = LazyCopy().wrap_log(log, validator).append(b"", build_batch(drawn[0], later))
     clock.advance(499)
     assert not log.records
+
     clock.advance(1)
     (batch,) = log.records
     assert read_votes(validator.get_state(), batch) == [Vote(UPDATE, others[first].score, Fault.NONE, 40)]
@@ -178,15 +182,15 @@ def test_a_lazy_copy_waits_and_votes_as_others_did() -> None:
 
 
 def test_a_lazy_copy_with_nothing_to_copy_sends_nothing_and_is_asked_again() -> None:
-    clock, log = HandScheduler(), Kept()
+    clock, log = HandScheduler(), RecordingLog()
     answer = LazyCopy(wait_ms=20).wrap_log(log, build_accomplice(clock)).append(b"", build_batch(_vote()))
     clock.advance(20)
     assert answer.done()
     assert not log.records
 
 
-def test_a_lazy_copy_seals_like_anybody() -> None:
-    log = Kept()
+def test_a_lazy_copy_seals_honestly() -> None:
+    log = RecordingLog()
     seal = sign(Seal(CHAIN, ME, 1, b"h" * 32), IDENTITY)
     LazyCopy().wrap_log(log, build_accomplice()).append(b"", encode_record(seal))
     assert log.records == [seal]

@@ -126,7 +126,7 @@ def test_work_that_is_too_late_is_counted(scenario: dict, reason: str, caplog: p
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         ({"aggregator": "median", "trainers": 3, "scenario": CRASH}, "2 of 3 blocks had too few updates"),
         ({"aggregator": "krum"}, "assumed 1 of 6"),
@@ -135,10 +135,10 @@ def test_work_that_is_too_late_is_counted(scenario: dict, reason: str, caplog: p
         ({"attack": IPM, "round_timeout": 10, "scenario": slow(9.5, variation="0%")}, "did not see exactly"),
     ],
 )
-def test_a_deviation_is_told(options: dict, said: str) -> None:
+def test_a_deviation_is_reported(options: dict, message: str) -> None:
     """AGG-26."""
     (sentence,) = start(**options).deviations
-    assert said in sentence
+    assert message in sentence
 
 
 def test_sites_name_attackers_and_stragglers(tmp_path: Path) -> None:
@@ -156,7 +156,7 @@ def test_a_share_leaves_out_named_nodes_and_a_site_may_be_a_number() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         ({"aggregator": "trimmed_mean", "participation": 0.5}, "needs 5 updates here, but a round has only 3"),
         ({"attack": "zero@[6]"}, "no trainer '6'"),
@@ -168,7 +168,7 @@ def test_a_share_leaves_out_named_nodes_and_a_site_may_be_a_number() -> None:
         ({"scenario": {"attacks": {"trainers": ["zero@0.5"]}}, "attack": IPM}, "in one place"),
     ],
 )
-def test_invalid_experiment(options: dict, said: str, tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match=said):
+def test_invalid_experiment(options: dict, message: str, tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match=message):
         start(directory=tmp_path / "run", **options)
     assert not (tmp_path / "run").exists()
