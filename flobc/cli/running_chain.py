@@ -139,7 +139,8 @@ def load_members(
         state: Says which validators are in force.
 
     Raises:
-        UsageError: If there is no such key, or a file holds none.
+        UsageError: If there is no such key.
+        DataError: If a key file cannot be read.
     """
     if paths:
         return [load_key_file(path) for path in paths]

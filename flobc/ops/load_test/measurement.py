@@ -141,9 +141,8 @@ class MeasurementFile:
     def __init__(self, directory: Path, plan: LoadPlan, target: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._path = directory / MEASUREMENTS
-        described = json.loads(
-            json.dumps({"target": target, "plan": plan.describe()})
-        )  # tuples become lists, as stored
+        # Tuples become lists, as in the stored file.
+        described = json.loads(json.dumps({"target": target, "plan": plan.describe()}))
 
         stored = read_regular(directory / PLAN, _MAX_BYTES)
         if stored is None:

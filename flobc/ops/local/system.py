@@ -160,7 +160,7 @@ def ensure_key(root: Path, role: str, index: int) -> Identity:
     """Return a node's key; create it if it does not exist.
 
     Raises:
-        UsageError: If its file cannot be read.
+        DataError: If its file cannot be read.
     """
     path = root / "nodes" / f"{role}-{index}" / "key"
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -188,7 +188,7 @@ def start_system(
         say: Gets the messages about the progress.
         trainers_per_process: How many trainers share a process; only for the first start.
         explorer: Adds or removes the explorer. None changes nothing.
-        traces: Whether services write traces from now on.
+        traces: Lets services that start from now on write traces. False changes nothing.
         keep_updates: Whether Kafka keeps all updates; only for the first start.
         keep_blocks: How many of the newest blocks are kept, or 0 for all; only for the first start.
         rounds: The height at which training ends, or 0 for no end. If it changes, the services that know it

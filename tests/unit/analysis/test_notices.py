@@ -1,4 +1,4 @@
-"""Notices: what causes one, what does not, and who is slowed."""
+"""Notices: what causes one, what does not, and where it is reported."""
 
 from __future__ import annotations
 
