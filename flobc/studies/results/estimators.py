@@ -17,6 +17,7 @@ import numpy as np
 import numpy.typing as npt
 from scipy import optimize, special
 
+from flobc.learning.task_api.concordance import count_pairs
 from flobc.learning.task_api.task import Indices
 from flobc.studies.results.figures import LARGEST, Estimate
 
@@ -101,24 +102,13 @@ def compute_auc(scores: Array, is_event: Array) -> Statistic:
 
 def compute_concordance(risks: Array, times: Array, is_event: Array) -> Statistic:
     """Return Harrell's C, with the infinitesimal jackknife of ``concordance`` in the R package survival."""
-    order = np.lexsort((~is_event, times))
-    ordered = risks[order]
-    right = np.zeros(len(risks))
-    pairs = np.zeros(len(risks))
-    moments, ties = np.unique(times[is_event], return_counts=True)
-    for start, count in zip(np.searchsorted(times[order], moments), ties, strict=True):
-        now = slice(start, start + count)
-        later = slice(start + count, None)
-        for row in range(now.start, now.stop):
-            wins = (1 + np.sign(ordered[row] - ordered[later])) / 2
-            right[row] += wins.sum()
-            right[later] += wins
-        pairs[now] += len(risks) - later.start
-        pairs[later] += count
-    if not pairs.any():
+    concordant, comparable, order = count_pairs(risks, times, is_event)
+    if not comparable.any():
         return _undefined(risks)
-    value = float(right.sum() / pairs.sum())
-    return Statistic(value, (2 * (right - value * pairs) / pairs.sum())[np.argsort(order)])
+
+    value = float(concordant.sum() / comparable.sum())
+    influence = 2 * (concordant - value * comparable) / comparable.sum()
+    return Statistic(value, influence[np.argsort(order)])
 
 
 def _find_slope_influence(inputs: Array, residuals: Array, weights: Array) -> Array:

@@ -59,6 +59,7 @@ from flobc.learning.frameworks.pytorch.predictions import (
     read_predictions,
     select_compared,
 )
+from flobc.learning.task_api.concordance import count_pairs
 from flobc.learning.task_api.task import Evaluation
 from flobc.protocol.chain_metric import ACCURACY, ChainMetric
 from flobc.text.did_you_mean import suggest
@@ -275,12 +276,11 @@ def compute_concordance(risks: Tensor, labels: Tensor) -> float:
 
     times, events = labels.numpy().T
     values = risks.double().flatten().numpy()
-    lead = 0.0
-    pairs = 0
-    for row in np.flatnonzero(events):
-        later = values[(times > times[row]) | ((times == times[row]) & (events == 0))]
-        lead += np.sign(values[row] - later).sum()
-        pairs += len(later)
+    has_time = ~np.isnan(times)
+    counts = count_pairs(values[has_time], times[has_time], events[has_time] == 1)
+
+    pairs = counts.comparable.sum() / 2
+    lead = counts.concordant.sum() - pairs  # concordant minus discordant pairs
     return (1 + lead / pairs) / 2 if pairs else math.nan
 
 
