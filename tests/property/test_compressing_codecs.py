@@ -94,6 +94,7 @@ def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, co
     old = draw(kind, seed + 1, count)
     wanted = (delta + np.float32(0.75) * old).astype(np.float32)
     wanted[np.abs(wanted) < 2.0**-95] = 0
+
     data = b""
     decoded = []
     for at in range(0, count, 256):
@@ -105,6 +106,7 @@ def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, co
             bits = level = signs = 0
         data += struct.pack("<H", bits) + signs.to_bytes(-(-len(values) // 8), "little")
         decoded += [-level if value < 0 else level for value in values]
+
     layout = Layout.uniform(count)
     encoded = encode_update(delta, layout, get_codec("sign"), count, residual=old)
     assert encoded.chunks == (data,)
@@ -122,17 +124,20 @@ def test_a_head_is_encoded_as_int16_between_the_signs_and_the_statistics(
     layout = Layout(700, 710, 720, head)
     delta = draw(kind, seed, layout.size)
     encoded = encode_update(delta, layout, get_codec("sign"), chunk_size)
+
     expected = []
     values = []
     for start, stop in chunk_bounds(layout.size, chunk_size):
         data = b""
         for name, first, last in (("sign", 0, 700 - head), ("int16", 700 - head, 700), ("float32", 700, 720)):
-            if len(part := delta[max(start, first) : min(stop, last)]):
+            part = delta[max(start, first) : min(stop, last)]
+            if len(part):
                 alone = (Layout.uniform(len(part)), get_codec(name), len(part))
                 (chunk,) = encode_update(part, *alone).chunks
                 data += chunk
                 values += decode_update([chunk], *alone).update.tolist()
         expected.append(data)
+
     assert list(encoded.chunks) == expected
     source = EncodedSource([encoded.chunks], layout, get_codec("sign"), chunk_size)
     assert [value for at in range(len(expected)) for value in source.read(at, [0])[0].tolist()] == values

@@ -244,13 +244,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--check", action="store_true", help="compare instead of writing")
     options = parser.parse_args()
-    differing = []
+
     documents = {
         "codecs.json": build_codecs(),
         "aggregation.json": build_aggregation(),
         "optimizers.json": build_optimizers(),
         "steps.json": build_steps(),
     }
+
+    differing = []
     for name, document in documents.items():
         path = HERE / name
         text = render(document)
@@ -258,6 +260,7 @@ def main() -> int:
             path.write_text(text, encoding="utf-8")
         elif not path.exists() or path.read_text(encoding="utf-8") != text:
             differing.append(name)
+
     if differing:
         print(f"{' and '.join(differing)} differ from what the code gives; see whether the change is meant.")
     return 1 if differing else 0
