@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import http.client
 import io
+import json
 import re
 import ssl
 from contextlib import closing
@@ -47,15 +48,13 @@ def fetch_token(endpoint: TokenEndpoint) -> tuple[str, float]:
             answer = session.fetch_token(endpoint.url, grant_type="client_credentials")
     except OAuthError as error:
         raise _explain_answer(endpoint, transport.status, str(error.error)) from None
-    except (requests.RequestException, ValueError, TypeError, OverflowError):  # no JSON object, or an invalid lifetime
+    except (requests.RequestException, ValueError):  # no JSON object
         raise _explain_answer(endpoint, transport.status) from None
 
     token = answer.get("access_token")
     if not isinstance(token, str) or not BEARER_TOKEN.fullmatch(token):
         raise _explain_answer(endpoint, transport.status)
-
-    lifetime = str(answer.get("expires_in"))  # some servers send the number as text
-    return token, float(lifetime) if _SECONDS.fullmatch(lifetime) else _UNKNOWN_LIFETIME_S
+    return token, float(answer["expires_in"])
 
 
 def _open_session(endpoint: TokenEndpoint, transport: _Transport) -> OAuth2Session:
@@ -69,7 +68,29 @@ def _open_session(endpoint: TokenEndpoint, transport: _Transport) -> OAuth2Sessi
     )
     for scheme in ("http://", "https://"):
         session.mount(scheme, transport)
+    session.register_compliance_hook("access_token_response", _normalise_answer)
     return session
+
+
+def _normalise_answer(response: requests.Response) -> requests.Response:
+    """Keep only the fields that we read. authlib would refuse ``"error": null``, and a lifetime such as "3600.0"."""
+    answer = response.json()
+    if not isinstance(answer, dict):
+        return response
+
+    lifetime = str(answer.get("expires_in"))  # some servers send the number as text
+    lifetime_s = float(lifetime) if _SECONDS.fullmatch(lifetime) else _UNKNOWN_LIFETIME_S
+    fields = {"access_token": answer.get("access_token"), "expires_in": lifetime_s}
+    if answer.get("error"):
+        fields["error"] = answer["error"]
+    return _build_response(response.status_code, json.dumps(fields).encode())
+
+
+def _build_response(status: int, body: bytes) -> requests.Response:
+    response = requests.Response()
+    response.status_code = status
+    response.raw = io.BytesIO(body)
+    return response
 
 
 def _explain_answer(endpoint: TokenEndpoint, status: int, code: str = "") -> UsageError:
@@ -115,11 +136,7 @@ class _Transport(BaseAdapter):
 
         if self.status >= HTTPStatus.INTERNAL_SERVER_ERROR or self.status in _TRY_AGAIN:
             raise TransientError(f"{server} fails (HTTP {self.status}); trying again.", RETRY_DELAY_S)
-
-        response = requests.Response()
-        response.status_code = self.status
-        response.raw = io.BytesIO(body)
-        return response
+        return _build_response(self.status, body)
 
     def close(self) -> None:
         """Do nothing, because each request closes its connection."""

@@ -103,17 +103,27 @@ def test_proxies_of_the_environment_are_ignored(server: TokenServer, monkeypatch
             r"refuses the client .* \(invalid_request\)",
         ),
         (401, {"error": "Wrong: s3cret"}, r"refuses the client .* \(HTTP 401\)"),
-        (200, {"access_token": "a", "expires_in": "s3cret"}, "without an access token"),
+        (200, {"access_token": "not a token: s3cret"}, "without an access token"),
         (200, {"access_token": "a", "padding": "x" * (1 << 20)}, "without an access token"),
         (307, {}, r"without an access token \(HTTP 307\)"),
     ],
-    ids=["description", "code", "lifetime", "too long", "redirect"],
+    ids=["description", "code", "token", "too long", "redirect"],
 )
 def test_invalid_answer_is_not_quoted(server: TokenServer, status: int, answer: dict, words: str) -> None:
     server.fixed_answer = (status, answer)
     with pytest.raises(UsageError, match=words) as caught:
         fetch_token(reach(server))
     assert "s3cret" not in "".join(traceback.format_exception(caught.value, limit=0))
+
+
+@pytest.mark.parametrize(
+    ("fields", "lifetime_s"),
+    [({"error": None, "expires_in": 300}, 300), ({"expires_in": "3600.0"}, 3600), ({"expires_in": "soon"}, 60)],
+    ids=["null error", "lifetime as text", "unknown lifetime"],
+)
+def test_an_unusual_answer_with_a_token_is_accepted(server: TokenServer, fields: dict, lifetime_s: int) -> None:
+    server.fixed_answer = (200, {"access_token": "a", **fields})
+    assert fetch_token(reach(server)) == ("a", lifetime_s)
 
 
 def test_a_file_is_read_for_each_login(tmp_path: Path) -> None:
