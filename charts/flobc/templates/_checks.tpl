@@ -223,12 +223,18 @@
 {{- $memoryMi := dict "trainers" (add 140 $torchMi) "ledgers" 140 "explorer" 140 -}}
 {{- $memoryMi = set $memoryMi "validators" (add 140 (mul $values.validators.scorers $torchMi)) -}}
 {{- if $values.genesis.create -}}
-{{- $memoryMi = set $memoryMi "genesis" (add 140 $torchMi) -}}
+{{- /* The Jobs that create and change the chain also import the Kubernetes library. */ -}}
+{{- $memoryMi = set $memoryMi "genesis" (add 140 72 $torchMi) -}}
 {{- end -}}
 {{- range $role, $needed := $memoryMi -}}
 {{- $limit := dig "limits" "memory" "" (get $values $role).resources -}}
 {{- $purpose := eq $role "validators" | ternary "for the processes that score (validators.scorers)" "to start" -}}
 {{- include "flobc.checkSize" (list (printf "%s.resources.limits.memory" $role) $limit (printf "%dMi" $needed) $purpose) -}}
+{{- end -}}
+{{- if and $values.genesis.create (hasPrefix "script:" $values.chain.task) -}}
+{{- $limit := dig "limits" "memory" "" $values.validators.resources -}}
+{{- $purpose := "for the genesis Job, which has a validator's resources if the task is a script" -}}
+{{- include "flobc.checkSize" (list "validators.resources.limits.memory" $limit (printf "%dMi" $memoryMi.genesis) $purpose) -}}
 {{- end -}}
 {{- range $values.trainers.groups -}}
 {{- $key := printf "trainers.groups[%s].resources.limits.memory" .name -}}

@@ -194,7 +194,7 @@
 - {names: grpc.tls.ledger, values: {grpc: {tls: {trainer: a, validator: b}}}}
 - {names: trainers.runtimeClassName, values: {trainers: {runtimeClassName: NVIDIA}}}
 - names: genesis.resources.limits.memory
-  use: "340Mi"
+  use: "412Mi"
   values: {genesis: {resources: {limits: {memory: 64Mi}, requests: {memory: 64Mi}}}}
 - names: kafka.bundled.resources.limits.memory
   values: {kafka: {bundled: {resources: {requests: {memory: 64Mi}, limits: {memory: 128Mi}}}}}
