@@ -21,7 +21,7 @@ from flobc.text.did_you_mean import suggest
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
 _EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")
 _LOCAL_REQUIREMENT = re.compile(r"-e|--editable|-c|--constraint|[./~]|file:")
-_SERVICE_EXTRAS = ("", "data", "services", "torch", "tracing")
+_SERVICE_EXTRAS = ("", "data", "kubernetes", "services", "torch", "tracing")  # the chart's Jobs run in the image too
 """The packages that trainers and validators import; "" stands for those that FLoBC always requires."""
 
 

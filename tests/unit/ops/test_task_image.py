@@ -86,8 +86,8 @@ def test_pip_gets_the_packages_of_flobc_but_never_flobc_itself(folder: Path) -> 
     lines = list_requirements(find_code(folder, None)[1])
     assert [line for line in lines if line.startswith("flobc")] == ["flobc-extras==1"]
     names = {line.partition(">")[0] for line in lines}
-    assert names >= {"peft", "transformers", "grpcio-health-checking"}
-    assert "kubernetes" not in names
+    assert names >= {"peft", "transformers", "grpcio-health-checking", "kubernetes"}
+    assert "matplotlib" not in names
 
 
 def test_a_flower_app_is_found_with_its_dependencies() -> None:
