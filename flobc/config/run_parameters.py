@@ -69,7 +69,9 @@ class ResolvedSettings:
     trainers: int = _declare(
         _RUN, 6, "number of trainers, each with its own shard of the data", minimum=1, maximum=1_000_000
     )
-    validators: int = _declare(_RUN, 4, "number of validators; 4 tolerate one faulty validator", minimum=1, maximum=10_000)
+    validators: int = _declare(
+        _RUN, 4, "number of validators; 4 tolerate one faulty validator", minimum=1, maximum=10_000
+    )
     sizes: str = _declare(
         _RUN,
         NO_SIZES,
