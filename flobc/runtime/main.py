@@ -80,7 +80,6 @@ def run_service(
         set_up_logging(settings.log_level)
         allow_rules(settings.allow_rules.split(","))
         keep_freed_memory()
-        logger.info("%s starts on %s", program, describe_machine())
 
         with _open_loop(program, settings, open_tracer(program, settings), workers, prepare_worker) as loop:
             run(settings, loop)
@@ -131,6 +130,7 @@ def _open_loop(
             _start_daemon("flobc-signals", partial(_stop_after_signal, signals, loop, settings))
             _start_daemon("flobc-drain", partial(_limit_drain, program, loop, has_ended))
 
+            logger.info("%s starts on %s", program, describe_machine())
             metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
             if settings.metrics:
                 _serve_metrics(metrics, settings)
