@@ -26,7 +26,7 @@ from flobc.learning.task_api.task import Vector
 from flobc.node.masked_updates import apply_masked_sum, find_masked_coding, validate_masked
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.plugin_calls import PluginAggregator, PluginRound
-from flobc.node.round_results import WeightedUpdate, build_rule_spec
+from flobc.node.round_results import Summand, WeightedUpdate, build_rule_spec
 from flobc.numerics.aggregation.rules import RuleResult, apply_rule, is_sum
 from flobc.numerics.aggregation.weighted_mean import PartialSums, mean_of_sums
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
@@ -99,14 +99,6 @@ class Sources(NamedTuple):
     unmasking: Unmasking | None = None
     partial: PartialSums | None = None
     round: tuple[Body, Header] | None = None
-
-
-class Summand(NamedTuple):
-    """An update with its weight in 2^-20, and its discount in 2^-16, which includes all clipping."""
-
-    header: UpdateHeader
-    weight: int
-    discount: int
 
 
 def build_optimizer(params: OptimizerParams) -> OptimizerSpec:

@@ -24,12 +24,12 @@ import numpy as np
 from flobc.errors import NotFoundError
 from flobc.learning.task_api.calls import judge_many
 from flobc.learning.task_api.task import Evaluation, Examples, Task, Vector
-from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, Summand, UpdateEngine
+from flobc.node.aggregation import Aggregated, CheckedPayload, Sources, UpdateEngine
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.mapped_vectors import move_to_file, release
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.plugin_calls import PluginRound, score_by_plugin
-from flobc.node.round_results import WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
+from flobc.node.round_results import Summand, WeightedUpdate, build_unchanged_result, get_inputs, get_optimizer_state
 from flobc.numerics.aggregation.weighted_mean import PartialSums, compute_partial_sum, compute_peaks
 from flobc.numerics.flat_vectors import NORM_BITS, Entries
 from flobc.numerics.numba_support import Float64s

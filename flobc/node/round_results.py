@@ -22,6 +22,15 @@ class WeightedUpdate(NamedTuple):
     clip: int = FACTOR_ONE
 
 
+# A validator's own process unpickles these. If they were defined in ``aggregation``, it would have to load numba.
+class Summand(NamedTuple):
+    """An update with its weight in 2^-20, and its discount in 2^-16, which includes all clipping."""
+
+    header: UpdateHeader
+    weight: int
+    discount: int
+
+
 def get_used(body: Body) -> list[tuple[Decision, UpdateHeader]]:
     """Return the decisions and headers of the updates that the aggregation rule gets, in log order."""
     return [

@@ -43,7 +43,7 @@ from flobc.runtime.settings import ValidatorSettings
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
-    from flobc.node.aggregation import Summand
+    from flobc.node.round_results import Summand
     from flobc.numerics.numba_support import Float64s
     from flobc_validator.scoring_worker import ScoringWorker
 
