@@ -102,7 +102,7 @@ class Attack:
         return round(self.claim * examples)
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
-        """Return the examples to train on. This is called once, before the trainer's first round.
+        """Return the examples to train on. Each start or wake-up of the trainer repeats this call.
 
         Args:
             examples: The trainer's true shard.
