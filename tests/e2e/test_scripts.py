@@ -379,7 +379,11 @@ def test_the_wrappers_of_compiled_modules_are_in_no_name(open_task):
             "model[0].bias.mul_(0.9 if step > 5 else 1)",
             "changes 0.bias, which was frozen",
         ),
-        ("model[0].requires_grad_(False).bias.add_(role == 'trainer')", "", "tensor 0.bias in train.py on training shard 0"),
+        (
+            "model[0].requires_grad_(False).bias.add_(role == 'trainer')",
+            "",
+            "tensor 0.bias in train.py on training shard 0",
+        ),
         ("", "if step: optimizer.state[model[0].weight]['slow'] = model[0].weight.data + 0", "own copy.*slow"),
     ],
 )
