@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -29,6 +29,7 @@ from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
+from flobc.protocol.identity import Identity
 
 if TYPE_CHECKING:
     from flobc.learning.task_api.task import Vector
@@ -40,11 +41,15 @@ class DirectoryReader(ChainReader):
     A run stores each block after the log record that commits the block. Therefore this class reads the newest height
     first and the size of the log afterwards. So the log covers all blocks.
 
+    Args:
+        root: The run's directory.
+        keys: The keys of validators, which decrypt the updates. Default: the first one, derived from the run's seed.
+
     Raises:
         DataError: The directory contains no run, or the genesis is invalid.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, keys: Sequence[Identity] = ()) -> None:
         # A party that holds only its own keys gets a genesis with the first model, but no settings of a run.
         is_genesis_only = (root / "initial").is_dir() and not is_run_directory(root)
         genesis = load_genesis_file(root / "genesis") if is_genesis_only else load_genesis(root)
@@ -56,8 +61,10 @@ class DirectoryReader(ChainReader):
         self._payloads = FilePayloads(root / "payloads")
         self._models = FileModels(root / ("initial" if is_genesis_only else "models"), 4 * self.genesis.model.size)
 
-        with suppress(DataError):  # only --full needs the keys, and says so if they are missing
-            self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
+        self.keys = keys
+        if not keys:
+            with suppress(DataError):  # only --full needs the keys, and says so if they are missing
+                self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
 
     @contextmanager
     def _reporting_damage(self) -> Iterator[None]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from flobc.chain.readers.base import ChainReader
 from flobc.chain.run_directory import Stores
@@ -10,13 +10,21 @@ from flobc.learning.task_api.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity
 
 
 class StoresReader(ChainReader):
-    """A ``ChainReader`` that reads a chain from open stores. It does not close the stores."""
+    """A ``ChainReader`` that reads a chain from open stores. It does not close the stores.
 
-    def __init__(self, genesis: Genesis, stores: Stores) -> None:
+    Args:
+        genesis: The chain's genesis.
+        stores: Its log, blocks, payloads and models.
+        keys: The keys of validators, which decrypt the updates.
+    """
+
+    def __init__(self, genesis: Genesis, stores: Stores, keys: Sequence[Identity] = ()) -> None:
         super().__init__("this process's stores", genesis, stores.blocks.height)
+        self.keys = keys
         self._stores = stores
 
     def records(self) -> Iterator[bytes]:

@@ -517,9 +517,7 @@ class RunResult:
     def open_chain(self) -> ChainReader:
         """Return the stored chain, for the functions of ``flobc.chain``."""
         if self.directory is None:
-            reader = StoresReader(self.state.genesis, self.stores)
-            reader.keys = self.prepared.validators
-            return reader
+            return StoresReader(self.state.genesis, self.stores, keys=self.prepared.validators)
         return open_chain(self.directory)
 
     @property

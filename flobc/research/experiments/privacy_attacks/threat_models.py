@@ -13,6 +13,7 @@ from pathlib import Path
 
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
+from flobc.chain.readers.directory import DirectoryReader
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.stores import Payload
@@ -34,9 +35,7 @@ class ObservedChain:
 
     def open(self) -> ChainReader:
         """Open the chain with the keys of all validators."""
-        reader = open_chain(self.root)
-        reader.keys = self.prepared.validators
-        return reader
+        return DirectoryReader(self.root, keys=self.prepared.validators)
 
 
 @dataclass(frozen=True)
