@@ -75,24 +75,31 @@ def write_cohort() -> str:
             raise DataError(f"pip cannot download {COHORT_WHEEL[0]}; check that this Python has pip, and the network.")
         with zipfile.ZipFile(next(Path(folder).glob("*.whl"))) as wheel:
             text = wheel.read("sksurv/datasets/data/flchain.arff").decode()
-    persons = list(csv.reader(text.partition("@data")[2].strip().replace("?", "").splitlines()))
+
+    # In the ARFF format, the rows follow "@data", and "?" is a missing value.
+    rows = text.partition("@data")[2].strip().replace("?", "").splitlines()
+    persons = list(csv.reader(rows))
+
     tables: dict[str, list[list[str]]] = {}
     for age, sex, year, kappa, lambda_, _, creatinine, mgus, days, state, _ in persons:
-        # A person who was lost to follow-up within five years has no outcome.
-        died = "no" if float(days) >= FIVE_YEARS_DAYS else "yes" if state == "dead" else ""
-        tables.setdefault(SITES_BY_YEAR.get(year, LATER_SITE), []).append(
-            [age, sex, kappa, lambda_, creatinine, mgus, died]
-        )
+        if float(days) >= FIVE_YEARS_DAYS:
+            died = "no"
+        elif state == "dead":
+            died = "yes"
+        else:
+            died = ""  # lost to follow-up within five years, so the outcome is unknown
+        site = SITES_BY_YEAR.get(year, LATER_SITE)
+        tables.setdefault(site, []).append([age, sex, kappa, lambda_, creatinine, mgus, died])
+
+    header = ["age", "sex", "kappa", "lambda", "creatinine", "mgus", "died"]
     Path("cohort").mkdir(exist_ok=True)
-    for site, rows in tables.items():
-        write_table(
-            Path("cohort", f"{site}.csv"), [["age", "sex", "kappa", "lambda", "creatinine", "mgus", "died"], *rows]
-        )
+    for site, table in tables.items():
+        write_table(Path("cohort", f"{site}.csv"), [header, *table])
     return f"cohort: {len(persons)} persons at {len(tables)} sites"
 
 
 def read_sections() -> dict[str, str]:
-    """Return the section of each Debian package, by its one-line description. **Raises** DataError."""
+    """Return the section of each Debian package, by its one-line description."""
     sections = {}
     for package in call("apt-cache", "dumpavail").split("\n\n"):
         fields = dict(re.findall(r"(?m)^(Section|Description)(?:-en)?: (.*)", package))
@@ -153,7 +160,7 @@ def write_scans() -> str:
 
 
 def unpack(package: str, folder: str) -> None:
-    """Download a Debian package, and put its files into an empty folder. **Raises** DataError."""
+    """Download a Debian package, and put its files into an empty folder."""
     call("apt-get", "download", package, folder=folder)
     call("dpkg-deb", "--extract", str(next(Path(folder).glob("*.deb"))), folder)
 
@@ -165,7 +172,7 @@ def write_table(path: Path, rows: Iterable[Iterable[object]]) -> None:
 
 
 def call(*command: str, folder: str | None = None) -> str:
-    """Return the output of one of Debian's programs. **Raises** DataError."""
+    """Return the output of one of Debian's programs."""
     try:
         return subprocess.run(command, cwd=folder, check=True, capture_output=True, encoding="utf-8").stdout
     except FileNotFoundError as error:

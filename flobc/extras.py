@@ -55,7 +55,11 @@ def has_extra(extra: str) -> bool:
 
 
 def require_extras(*extras: str) -> None:
-    """Check that extras are installed. **Raises** MissingExtraError, which names all that are missing."""
+    """Check that extras are installed.
+
+    Raises:
+        MissingExtraError: If one is missing. The message names all that are.
+    """
     missing = [extra for extra in extras if not has_extra(extra)]
     if missing:
         raise MissingExtraError(_describe(missing))

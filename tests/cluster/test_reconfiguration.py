@@ -68,7 +68,7 @@ def small(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 
 @pytest.fixture
-def learning(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
+def real_training(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
     """The other releases only pretend to train, so their task refuses a learning rate."""
     chain = {"task": "digits:softmax", "options": OPTIONS}
     yield from install(cluster, tmp_path, "learning", {**SMALL, "ratio": "1:1", "chain": chain})
@@ -144,14 +144,14 @@ def test_the_ratio_changes_while_a_large_model_trains(large: Release, tmp_path: 
     assert len(report["reconfigurations"]) == 3
 
 
-def test_an_upgrade_steers_the_training(learning: Release) -> None:
+def test_an_upgrade_steers_the_training(real_training: Release) -> None:
     """CHAIN-34."""
-    pods = learning.list_ready("trainer")
-    learning.set_values("chain.options={--round-timeout,300s,--learning-rate=0.03,--steps=5}")
-    learning.wait_for_blocks()
-    training = run_flobc(learning, "ops", "reconfigure", "status", f"{learning.name}-ledger:7000")["training"]
+    pods = real_training.list_ready("trainer")
+    real_training.set_values("chain.options={--round-timeout,300s,--learning-rate=0.03,--steps=5}")
+    real_training.wait_for_blocks()
+    training = run_flobc(real_training, "ops", "reconfigure", "status", f"{real_training.name}-ledger:7000")["training"]
     assert (training["learning_rate"], training["steps"]) == (0.03, 5)
-    assert pods.items() <= learning.list_ready("trainer").items()
+    assert pods.items() <= real_training.list_ready("trainer").items()
 
 
 def test_params_follow_the_values_and_a_rollback(small: Release) -> None:

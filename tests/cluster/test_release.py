@@ -53,7 +53,7 @@ def report(what: str, took_s: float) -> None:
 
 
 def check(release: Release, above: int) -> int:
-    """The chain goes on, holds from its genesis to its head, and did not go back; returns its height."""
+    """Check that the chain continues, verifies, and has not gone back. Return its height."""
     release.wait_for_blocks()
     verified = release.verify()
     assert verified["height"] > above

@@ -252,7 +252,7 @@ def test_a_resumed_run_equals_an_uninterrupted_one_and_a_replay_has_no_novelty(t
         assert abs(own.novelties[place]) < 1_000 < 100_000 < own.scores[place]
 
 
-def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_validator_that_cannot_train_says_so_and_the_chain_continues(caplog: pytest.LogCaptureFixture) -> None:
     """JOINT-3."""
 
     class Demanding(type(task)):
@@ -299,7 +299,7 @@ class SteepInOneCoordinate(type(task)):
         return flobc.Evaluation(10 + float(self.slopes @ vector), 0.5, len(examples))
 
 
-def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_goes_on(tmp_path: Path) -> None:
+def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_continues(tmp_path: Path) -> None:
     """JOINT-3: the attackers' cosine with Adam's direction is positive, but any step with them raises the loss."""
     (tmp_path / "steep.py").write_text(
         "import flobc\n"

@@ -107,7 +107,7 @@ def test_differential_privacy_stays_within_its_budget():
     assert result.state.head.header.model != result.state.genesis.initial_model
 
 
-def test_garbage_stays_out_of_the_model_and_the_notice_names_nobody():
+def test_garbage_stays_out_of_the_model_and_the_notice_names_no_trainer():
     """MASK-12, MASK-14."""
     result = flobc.run(task=TASK, rounds=12, attack="gaussian:std=100@25%", server_optimizer="none", **MASKED)
     (notice,) = [notice for notice in result.list_notices() if notice.kind == "backstop"]
@@ -150,9 +150,9 @@ def test_a_run_explains_its_first_round_and_why_it_learnt_nothing(tmp_path, caps
     """The attack ``nan`` has no invalid numbers to send, so it sends noise."""
     options = f"--task {TASK} --secure-aggregation --trainers 3 --rounds 2 --workers 1 --dir {tmp_path}"
     assert main(["run", *options.split(), "--attack", "nan@1"]) == 0
-    said = " ".join(capsys.readouterr().err.split())
-    assert "round 1/2 masking keys recorded" in said
-    assert "The model took no step, because each sum of masked updates made it worse" in said
+    printed = " ".join(capsys.readouterr().err.split())
+    assert "round 1/2 masking keys recorded" in printed
+    assert "The model took no step, because each sum of masked updates made it worse" in printed
 
 
 def test_the_checks_of_a_first_training_also_happen_after_a_round_of_keys():

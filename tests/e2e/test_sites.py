@@ -77,6 +77,7 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert "use --preset exact" in shown
     height = summary["best_height"]
     assert f"Results of the model of height {height}: {Path('run/results.html').absolute()}" in shown
+
     tables = {each.stem: list(csv.DictReader(each.read_text().splitlines())) for each in Path("run/tables").iterdir()}
     flobc(f"model export run --height {height} --out best")
     card = [line.split(" | ") for line in Path("best/README.md").read_text().split("## Results")[1].splitlines()]
@@ -86,6 +87,7 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert tables["alone"][2]["The model is"] == "worse"
     assert "the model does not fit" in tables["sites"][2]["Remarks"]
     assert "federated learning with FLoBC, in 6 rounds" in Path("run/results.html").read_text()
+
     (notice,) = summary["notices"]
     assert "warning: The model does not fit the data of west.csv" in shown
     assert flobc("status run")[0]["notices"] == [notice]
@@ -93,16 +95,18 @@ def test_a_site_with_flipped_labels_stands_out_wherever_the_run_is_shown(flobc, 
     assert flobc("status run")[0]["site_table"] == table
     assert table["warnings"] == [notice["message"]]
     assert table["rows"] == [{name: row[name] for name in table["rows"][0]} for row in summary["sites"]]
+
     flobc("model export run --out model")
     assert notice["message"] in Path("model/README.md").read_text()
     assert "With 3 sites that validate" in Path("model/README.md").read_text()
+
     assert main(["verify", "run"]) == 0
     assert re.search(
         r"west.csv +60 agreed .* 14.3% .* the model does not fit this site's data", capsys.readouterr().out
     )
-    with closing(
-        Explorer(open_chain(Path("run")), is_trusted=True, annotations=find_annotations(Path("run")))
-    ) as explorer:
+
+    explorer = Explorer(open_chain(Path("run")), is_trusted=True, annotations=find_annotations(Path("run")))
+    with closing(explorer):
         explorer.start()
         wait_until(lambda: explorer.index.height == 6, "the explorer's index")
         page = explorer.render_live()
@@ -119,9 +123,11 @@ def test_each_party_validates_unless_the_user_chooses_otherwise(flobc, options, 
 def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
     summary, _ = flobc(f"{RUN} --rounds 2 --dir run")
     flobc("model export run --out m.safetensors")
+
     evaluated = flobc("model evaluate run")[0]["sites"][1:]
     assert evaluated == [{name: row[name] for name in evaluated[0]} for row in summary["sites"]]
     assert flobc("model evaluate run --height 0")[0]["sites"][0]["accuracy"] == summary["accuracy_by_height"]["0"]
+
     rows = flobc("model evaluate m.safetensors --data sites")[0]["sites"]
     assert flobc("model evaluate run --data sites")[0]["sites"] == rows
     predictions = predict(Path("m.safetensors"), Path("sites/west.csv"))
@@ -129,13 +135,16 @@ def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
     assert by_site(rows, "examples") == {"all": 700, "north": 300, "south": 300, "west": 100}
     assert by_site(rows, "roc_auc")["west"] == pytest.approx(roc_auc_score(is_ill, predictions.probabilities["yes"]))
     assert by_site(rows, "loss")["west"] == pytest.approx(log_loss(is_ill, predictions.probabilities["yes"]), rel=1e-4)
-    answer, said = flobc("model evaluate m.safetensors --data sites")
-    assert "sites trained this model" in said
+
+    answer, printed = flobc("model evaluate m.safetensors --data sites")
+    assert "sites trained this model" in printed
     assert by_site(answer["test_examples"][1:], "loss") == pytest.approx(by_site(evaluated, "loss"))
+
     write_site("sites/north.csv", 299)
     answer, _ = flobc("model evaluate run --data sites")
     assert "test_examples" not in answer
     assert "cannot tell" in answer["notes"][-1]
+
     Path("new.csv").write_text("first,second\n1,2\n")
     assert "new.csv has no column 'ill'" in flobc("model evaluate m.safetensors --data new.csv", 2)[1]
     assert "needs --data" in flobc("model evaluate m.safetensors", 2)[1]
@@ -158,8 +167,8 @@ def test_training_continues_with_new_rows_and_from_an_export(flobc):
     assert "has changed" not in flobc("run --dir run --rounds 2")[1]
     write_site("sites/north.csv", 320)
     write_site("sites/east.csv", 200)
-    summary, said = flobc("run --dir run --rounds 3")
-    assert "The data has changed since the run began" in said
+    summary, printed = flobc("run --dir run --rounds 3")
+    assert "The data has changed since the run began" in printed
     assert by_site(summary["sites"])["east"] > 0.85
     flobc("model export run --out model")
     assert "measured nothing, because the data has changed" in Path("model/README.md").read_text()
@@ -315,9 +324,9 @@ def test_merging_warns_of_other_codes_and_units(flobc, column, north, south, mes
     for name, cells in (("north", north), ("south", south)):
         write_columns(f"{name}.csv", **{"x": NUMBERS[::-1], "y": [0, 1] * 100, column: cells})
         flobc(f"data describe {name}.csv --label y --statistics {name}.json")
-    merged, said = flobc("data merge north.json south.json --out schema.json")
+    merged, printed = flobc("data merge north.json south.json --out schema.json")
     assert [message in warning for warning in merged["warnings"]] == [True] * bool(message)
-    assert message in " ".join(said.split())
+    assert message in " ".join(printed.split())
 
 
 def test_a_site_with_one_class_writes_statistics_and_trains_with_the_schema(flobc):
@@ -336,13 +345,13 @@ def test_data_that_a_folder_does_not_use_is_named(flobc):
         write_site(f"sites/{name}", 5)
     flobc("data describe sites --label ill --out sites/schema.json")
     commands = (f"{RUN} --rounds 1 --dir run", "data describe sites --label ill")
-    said = [flobc(line)[1] for line in commands]
+    printed = [flobc(line)[1] for line in commands]
     flobc("model export run --out m.safetensors")
     write_site("sites/UPPER.CSV", 50)
     results, from_evaluate = flobc("model evaluate m.safetensors --data sites")
     predicted, from_predict = flobc("model predict m.safetensors sites")
     assert results["sites"][0]["examples"] == len(predicted["predictions"]) == 750
-    for text in (*said, from_evaluate, from_predict):
+    for text in (*printed, from_evaluate, from_predict):
         assert "sites: east.xlsx, more, old.csv.gz. To use" in " ".join(text.split())
 
 
@@ -372,8 +381,8 @@ def test_a_table_with_a_foreign_schema_is_recognised_by_the_validators_loss(flob
     flobc("data describe sites/west.csv --label ill --out sites/schema.json")
     flobc(f"run --data sites/north.csv --schema sites/schema.json --trainers 1 --rounds 1 --dir run {options}")
     flobc("model export run --out model")
-    answer, said = flobc("model evaluate model --data sites")
+    answer, printed = flobc("model evaluate model --data sites")
     assert by_site(answer["test_examples"], "examples") == {"all": 60, "north": 60}
     assert answer["test_examples"][0]["roc_auc"] == flobc("model evaluate run")[0]["sites"][0]["roc_auc"]
-    assert "south.csv may have trained" in said, "it has the same size"
+    assert "south.csv may have trained" in printed, "it has the same size"
     assert "examples of west.csv trained" in answer["notes"][-1], "it only gave the schema"

@@ -2,9 +2,9 @@
 
 Servers and services detach themselves from the test that started them, so the operating system does not add their CPU
 time to the test's. Instead, each worker puts its process id into the environment, which they inherit, and the process
-that collects the reports looks at them at intervals. A process that ends loses the time since the last look.
+that collects the reports looks at them at intervals. A process that ends loses the time since the last sample.
 
-Between two looks, that process also times a fixed piece of work. The budget states CPU time as a multiple of this
+Between two samples, that process also times a fixed piece of work. The budget states CPU time as a multiple of this
 *calibration*, which is slow whenever the machine is.
 """
 
@@ -99,7 +99,7 @@ class StartedProcesses:
             self._untaken[worker] = Counter()
         return cost
 
-    def look(self) -> None:
+    def sample(self) -> None:
         for process in psutil.process_iter():
             with suppress(psutil.Error):  # it has ended, or belongs to another user
                 if watched := self._find(process):
@@ -168,7 +168,7 @@ class CostTable:
 
     def _watch(self) -> None:
         while not self._stop.wait(_INTERVAL_S):
-            self._processes.look()
+            self._processes.sample()
             self._calibrations_s.append(time_calibration())
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:

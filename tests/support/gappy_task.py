@@ -11,7 +11,7 @@ TRAINING_PLACE, VALIDATION_PLACE = (7, 1), (11, 0)
 
 
 class GappyRegression(SoftmaxRegression):
-    """Softmax regression on data that somebody has not looked through."""
+    """Softmax regression on data that has not been cleaned."""
 
     name = "tests.support.gappy_task:task"
 

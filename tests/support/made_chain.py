@@ -50,10 +50,9 @@ class MadeChain:
             self._head = compute_header_digest(block.header)
 
     def _build_block(self, height: int) -> Block:
-        parts = list(self._build_updates(height))
-        body = Body(
-            tuple(item[1] for item in parts), tuple(item[0] for item in parts), tuple(item[2] for item in parts), ()
-        )
+        headers, decisions, votes = zip(*self._build_updates(height), strict=True)
+        body = Body(decisions, headers, votes, ())
+
         header = Header(
             chain=self._chain.state.chain,
             height=height,
@@ -70,9 +69,10 @@ class MadeChain:
             loss=2_000_000 * 100 // (height + 100),
             metric=950_000 - 70_000_000 // (height + 100),
         )
-        actual = compute_header_digest(header)
+
+        header_digest = compute_header_digest(header)
         signers = self._chain.validators[: get_quorum(VALIDATORS)]
-        seals = tuple(sign(Seal(header.chain, key.public_key, height, actual), key) for key in signers)
+        seals = tuple(sign(Seal(header.chain, key.public_key, height, header_digest), key) for key in signers)
         return Block(header, seals, body)
 
     def _build_updates(self, height: int) -> Iterator[tuple[UpdateHeader, Decision, CountedVotes]]:
@@ -85,6 +85,7 @@ class MadeChain:
                     for number, key in enumerate(self._chain.validators)
                 )
             )
+
             decision = Decision(
                 update=compute_update_id(header),
                 trainer=header.trainer,

@@ -1,4 +1,4 @@
-"""A certified chain with models, states and a payload in memory, for whoever serves it or asks for it."""
+"""A certified chain with models, states and a payload in memory, for servers and their clients."""
 
 from __future__ import annotations
 
