@@ -198,7 +198,8 @@ def read_release(root: Path) -> str | None:
     """Return the release that wrote a run's or a system's settings.
 
     Raises:
-        VersionError: The settings have another format.
+        VersionError: The settings have a later version of the format.
+        DataError: They have another format.
     """
     try:
         data = json.loads(read_regular(root / MARKER, _MAX_TEXT_BYTES) or b"")

@@ -17,7 +17,7 @@ def derive_identity(seed: int, role: str, index: int) -> Identity:
 
     Args:
         seed: The run's seed.
-        role: ``trainer``, ``validator`` or ``operator``.
+        role: What the key is for, such as ``trainer`` or ``validator``.
         index: The node's number within its role, from 0.
     """
     return Identity.from_seed(hashlib.sha256(f"flobc/1/sandbox/{seed}/{role}/{index}".encode()).digest())

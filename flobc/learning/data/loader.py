@@ -220,7 +220,7 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
 
     Args:
         path: The file or folder.
-        data_options: What the user says about the data. Options that do not fit its kind are refused.
+        data_options: What the user says about the data. For chats, only ``partition_by`` and ``group_by`` are read.
 
     Returns:
         The encoded examples, with their encoding and sentences about them.
