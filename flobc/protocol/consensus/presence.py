@@ -43,6 +43,9 @@ def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
 
 def are_too_few_left(params: ChainParams, trainers: int, finished: int) -> bool:
     """Return whether a chain ends once this many of its trainers have finished (SYNC-27)."""
+    # Only a script finishes, and scripts have no differential privacy. So with noise, the claim can only be false.
+    if params.privacy.noise:
+        return False
     return finished > 0 and trainers - finished < params.sync.min_updates
 
 

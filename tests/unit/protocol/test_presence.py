@@ -10,6 +10,7 @@ from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.presence import GRACE_STEP, is_applicable, is_over
 from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.messages import Presence, Status, sign
+from flobc.protocol.params import PrivacyParams
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Publish
 from flobc.protocol.sync_schemes import SCHEMES
@@ -56,6 +57,16 @@ def test_only_finished_trainers_end_a_chain(status, ends_chain):
     assert has_ended_early(chain.genesis, chain.log, height=0) is ends_chain
     attendance = compute_attendance(chain.state.params, replace(chain.state.core, height=1))
     assert [absence.cause for absence in attendance.absences] == [status.name.lower()] * 2
+
+
+def test_no_trainer_ends_a_chain_with_differential_privacy():
+    """SYNC-27: otherwise one site could pass off the first blocks of a private study as the whole."""
+    chain = Chain(trainers=3, params=build_params("bsp", min_updates=3, privacy=PrivacyParams(noise=1_000_000)))
+
+    chain.announce(0, Status.FINISHED)
+
+    assert not is_over(chain.state)
+    assert not has_ended_early(chain.genesis, chain.log, height=0)
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
