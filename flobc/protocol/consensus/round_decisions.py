@@ -112,7 +112,7 @@ def _end_open_phase(state: ChainState, closing: Closing) -> ChainState:
         return replace(state, scoring=start_scoring(state, body, closing))
 
     body = weigh(state, body)
-    if state.params.scoring.mode != "alone":  # there, long updates were rejected instead (ROUND-7)
+    if state.params.scoring.mode != "alone":  # scoring alone rejects long updates instead (ROUND-7)
         body = clip(state, body)
     return _close(state, closing, body)
 

@@ -88,7 +88,7 @@ def test_a_second_update_under_the_same_sequence_number_does_nothing():
 
 
 def test_one_timeout_forces_no_barrier():
-    """ROUND-17, SYNC-5: nor do f of them, nor one explanation again and again."""
+    """ROUND-17, SYNC-5: nor do f of them, nor one that is sent again and again."""
     chain = Chain()
     chain.votes(chain.update(0), GOOD, GOOD, GOOD)
     chain.timeout(0)
