@@ -273,7 +273,7 @@ def test_invalid_task_leaves_no_image_and_no_values(
 
 
 def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) -> None:
-    """Flwr needs an older protobuf than FLoBC's images have, so this also tests that the services still work."""
+    """Flower needs an older protobuf than FLoBC's images have, so this also tests that the services still work."""
     folder = shutil.copytree(ROOT / "examples" / "flower" / "digits-app", tmp_path / "app")
     app = replace(project, folder=folder, release=Release(project.release.cluster, NAMESPACE, "flower"))
     start_s = time.monotonic()

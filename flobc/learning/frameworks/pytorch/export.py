@@ -144,7 +144,7 @@ class ModelExporter:
 
         Raises:
             UsageError: The folder loads as another model, or has other files than the chain certifies.
-            DataError: It cannot be written.
+            DataError: The folder of a transformers model cannot be written.
         """
         module = self._restore_shared(vector, model)
         if not is_of_transformers(module):
