@@ -2,8 +2,8 @@
 
 Theory of operation: each step compares the stored state with what the runner has started. A running study without
 processes is started. An ended study is stopped, unless its validator still serves slower sites; once it has stopped,
-its privacy is settled and its folder is removed. A supervisor reports through files, and whatever follows from them is
-stored before anything else is done about it.
+its privacy is settled and its folder is removed. A supervisor reports through files. If they show that a study has
+ended, the site stores this first, and stops the study only in a later step.
 """
 
 from __future__ import annotations
