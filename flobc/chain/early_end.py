@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from flobc.learning.user_code.task_names import is_script
 from flobc.protocol.consensus.presence import are_too_few_left
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Presence, Status, get_record_type, read_record, verify_message
@@ -19,6 +20,10 @@ def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> 
         records: The records of the log, in order.
         height: The height of the block.
     """
+    # Other tasks have no loop that could end. A trainer could otherwise pass off the first blocks as the whole study.
+    if not is_script(genesis.task):
+        return False
+
     chain = get_chain_id(genesis)
     prefix = bytes([get_record_type(Presence)])
     newest: dict[bytes, Presence] = {}

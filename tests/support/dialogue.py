@@ -99,7 +99,7 @@ def build_joint_params(scheme: str = "bsp", **changes: Any) -> ChainParams:
 
 
 def build_genesis(
-    validators: int = 4, trainers: int = 3, params: ChainParams | None = None, salt: str = "a"
+    validators: int = 4, trainers: int = 3, params: ChainParams | None = None, salt: str = "a", task: str = "none"
 ) -> Genesis:
     params = params or build_params()
     if params.admission.mode == "invite":
@@ -110,7 +110,7 @@ def build_genesis(
     return Genesis(
         version=PROTOCOL_VERSION,
         name="dialogue",
-        task="none",
+        task=task,
         training="",
         salt=digest("salt", salt),
         model=MODEL,
@@ -156,9 +156,14 @@ class Chain:
     """One log and the state it makes."""
 
     def __init__(
-        self, validators: int = 4, trainers: int = 3, params: ChainParams | None = None, salt: str = "a"
+        self,
+        validators: int = 4,
+        trainers: int = 3,
+        params: ChainParams | None = None,
+        salt: str = "a",
+        task: str = "none",
     ) -> None:
-        self.genesis = build_genesis(validators, trainers, params, salt)
+        self.genesis = build_genesis(validators, trainers, params, salt, task)
         self.validators = identities("validator", validators)
         self.trainers = identities("trainer", trainers)
         self.state = build_initial_state(self.genesis)

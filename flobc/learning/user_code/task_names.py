@@ -14,6 +14,11 @@ SCRIPT = "script"
 _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 
 
+def is_script(task: str) -> bool:
+    """Return whether a task's name is that of a training script, such as ``script:train.py``."""
+    return task.startswith(f"{SCRIPT}:")
+
+
 def split_flower_name(text: str) -> tuple[str, str]:
     """Return the folder and the changes to the configuration in ``PATH key=value key=value``."""
     match = _FLOWER_NAME.fullmatch(text)

@@ -23,7 +23,7 @@ from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.data.task_uri import PREFIX, parse_data_name
 from flobc.learning.task_api.train_settings import OWN_OPTIMIZER, decode_train_settings
 from flobc.learning.user_code.importing import REQUIREMENTS
-from flobc.learning.user_code.task_names import SCRIPT
+from flobc.learning.user_code.task_names import is_script
 from flobc.ports.sites import SiteClient
 from flobc.preparation.genesis_builder import FEWEST_HIDING
 from flobc.preparation.resolve import describe_params, describe_training
@@ -518,7 +518,7 @@ def _list_training_cautions(review: Review) -> Iterator[str]:
     if count and not get_fault_tolerance(count):
         yield "with fewer than 4 validators, the study stops if one of them fails"
 
-    if proposal.genesis.task.startswith(f"{SCRIPT}:"):
+    if is_script(proposal.genesis.task):
         yield "only the script reads the data, so each example that it states counts as a patient"
     training = decode_train_settings(proposal.genesis.training)
     examples = training.fewest_examples

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from flobc.errors import FlobcError
-from flobc.learning.user_code.task_names import SCRIPT
+from flobc.learning.user_code.task_names import is_script
 from flobc.ports.sites import Assignment, Runner
 from flobc.protocol.versions import is_current_protocol
 from flobc.runtime.credentials import KafkaAccess
@@ -263,7 +263,7 @@ class StudyNodes:
             run.failure = str(error)
             return settle(state, Status(proposed.id, "failed", "its model does not verify"), published=None)
 
-        may_end_early = run.study.genesis.task.startswith(f"{SCRIPT}:")
+        may_end_early = is_script(run.study.genesis.task)
         height = run.height if may_end_early else proposed.proposal.rounds
         run.progress = run.progress.model_copy(update={"height": height, "problems": ()})
 

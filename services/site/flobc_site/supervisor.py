@@ -38,7 +38,7 @@ from flobc.errors import FlobcError, NotFoundError, TransientError, UsageError, 
 from flobc.extras import has_extra
 from flobc.learning.task_api.calls import closing_task
 from flobc.learning.task_api.task import Vector
-from flobc.learning.user_code.task_names import SCRIPT
+from flobc.learning.user_code.task_names import is_script
 from flobc.model_export.export import export_folder, read_model
 from flobc.model_export.folder import CHAIN
 from flobc.ops.local.free_ports import find_free_port
@@ -247,7 +247,7 @@ class Supervisor:
         The proof needs the whole log, so it is read only if blocks stop, and with a backoff.
         """
         is_resting = time.monotonic() > max(self._advanced_s, self._read_log_s) + self._rest_s
-        if not (is_resting and self._study.genesis.task.startswith(f"{SCRIPT}:")):
+        if not (is_resting and is_script(self._study.genesis.task)):
             return False
 
         self._read_log_s = time.monotonic()

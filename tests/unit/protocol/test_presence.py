@@ -46,7 +46,7 @@ def test_a_leave_ends_the_waiting_and_a_later_update_ends_the_leave(scheme):
 @pytest.mark.parametrize(("status", "ends_chain"), [(Status.FINISHED, True), (Status.BUDGET_SPENT, False)])
 def test_only_finished_trainers_end_a_chain(status, ends_chain):
     """SYNC-23, SYNC-27."""
-    chain = Chain(trainers=3, params=build_params("bsp", min_updates=2))
+    chain = Chain(trainers=3, params=build_params("bsp", min_updates=2), task="script:train.py")
 
     chain.announce(2, status)
     assert list_awaited(chain) == [0, 1]
@@ -59,14 +59,22 @@ def test_only_finished_trainers_end_a_chain(status, ends_chain):
     assert [absence.cause for absence in attendance.absences] == [status.name.lower()] * 2
 
 
+def test_invalid_early_end_of_a_study_without_a_script():
+    """SYNC-27: otherwise one site could pass off the first blocks as the whole study."""
+    chain = Chain(trainers=3, params=build_params("bsp", min_updates=3), task="digits")
+
+    chain.announce(0, Status.FINISHED)
+
+    assert not has_ended_early(chain.genesis, chain.log, height=0)
+
+
 def test_no_trainer_ends_a_chain_with_differential_privacy():
-    """SYNC-27: otherwise one site could pass off the first blocks of a private study as the whole."""
+    """SYNC-27."""
     chain = Chain(trainers=3, params=build_params("bsp", min_updates=3, privacy=PrivacyParams(noise=1_000_000)))
 
     chain.announce(0, Status.FINISHED)
 
     assert not is_over(chain.state)
-    assert not has_ended_early(chain.genesis, chain.log, height=0)
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
