@@ -49,11 +49,14 @@ def test_the_examples_work(name: str, tmp_path: Path, monkeypatch: pytest.Monkey
 @pytest.mark.parametrize("name", [name for name in NAMES if name not in (*WITHOUT_ARGUMENTS, *INTERFACES)])
 def test_every_argument_is_described(name: str) -> None:
     public = getattr(flobc, name)
-    section = re.search(r"(?ms)^(?:Args|Attributes):\n(.*?)(?:^$|\Z)", inspect.getdoc(public) or "")
-    assert section is not None
+    heading = "Args|Attributes"
     expected = list(inspect.signature(public).parameters)
     if inspect.isclass(public) and issubclass(public, flobc.Context):  # its keywords are its attributes
+        heading = "Attributes"
         expected = [each for each in public.__annotations__ if each not in inspect.get_annotations(public.__base__)]
+
+    section = re.search(rf"(?ms)^(?:{heading}):\n(.*?)(?:^$|\Z)", inspect.getdoc(public) or "")
+    assert section is not None
     assert re.findall(r"(?m)^    \**(\w+): ", section[1]) == expected
 
 
