@@ -82,7 +82,7 @@ class LoopDeclaringTask(Protocol):
 class DataDependentTask(Protocol):
     """A task whose model can only be described with examples."""
 
-    def describe_with(self, source: DataSource) -> None:
+    def set_data_source(self, source: DataSource) -> None:
         """Set the data source. This is called before ``model_info``, which may need some examples.
 
         Args:

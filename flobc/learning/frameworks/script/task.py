@@ -180,7 +180,7 @@ class ScriptTask:
             )
         return notes
 
-    def describe_with(self, source: DataSource) -> None:
+    def set_data_source(self, source: DataSource) -> None:
         """Set the data, without which a script cannot start."""
         self._source = source
 
