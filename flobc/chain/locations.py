@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from flobc.chain.archive import BUCKET, is_archive, list_other_files, list_parts, open_object_store
 from flobc.chain.local_system_directory import is_system_directory
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.readers.decryption_keys import load_decryption_keys
+from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.verify_segments import Segment
 from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
@@ -67,8 +67,8 @@ def open_segments(
     Args:
         locations: Directories, exports, archives or ledgers. A location can also be a function that opens it.
         find_tls: Called if a location names ledgers.
-        key_file: The user's ``--key``; see ``load_decryption_keys``.
-        secrets: The user's ``--secrets``; see ``load_decryption_keys``.
+        key_file: The user's ``--key``; see ``attach_decryption_keys``.
+        secrets: The user's ``--secrets``; see ``attach_decryption_keys``.
 
     Returns:
         A reader whose genesis is the chain's, and all segments.
@@ -93,7 +93,7 @@ def open_segments(
             key_source = probed
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
-        reader = load_decryption_keys(open_segment(), key_file, secrets)
+        reader = attach_decryption_keys(open_segment(), key_file, secrets)
         if key_source is not None and not reader.keys and secrets is None:
             reader.keys = key_source.keys
             reader.secrets = reader.secrets or key_source.secrets

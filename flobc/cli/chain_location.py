@@ -269,7 +269,7 @@ reader_options = stack(
     option("--key", FILE, "secret key of a validator or auditor, to read encrypted updates", "key_file"),
     option("--secrets", PATH, "secrets of encrypted updates: a validator's FLOBC_DATA/secrets, or an auditor's file"),
 )
-"""Gives a command the arguments of ``load_decryption_keys``."""
+"""Gives a command the arguments of ``attach_decryption_keys``."""
 
 
 def require_height(value: int, flag: str, height: int) -> int:

@@ -12,7 +12,7 @@ from flobc.errors import UsageError
 from flobc.protocol.genesis import get_chain_id
 
 
-def load_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
+def attach_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
     """Let a reader decrypt the chain's updates with the files that the user gave, if any.
 
     Args:

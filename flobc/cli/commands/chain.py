@@ -20,7 +20,7 @@ from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import export_chain
 from flobc.chain.node_names import read_names
 from flobc.chain.offchain_metadata import find_last_height
-from flobc.chain.readers.decryption_keys import load_decryption_keys
+from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span, require_chain_id
 from flobc.cli.chain_location import (
@@ -322,7 +322,7 @@ def export(
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     check_parent_folder(out)
-    reader = load_decryption_keys(location.open_for_command(with_log=True), key_file, secrets)
+    reader = attach_decryption_keys(location.open_for_command(with_log=True), key_file, secrets)
     find_study(reader)  # an invalid proof is not passed on
 
     with show_steps("exporting", console) as progress:

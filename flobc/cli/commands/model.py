@@ -20,7 +20,7 @@ from flobc.chain.best_model import describe_best, find_best
 from flobc.chain.named_code import require_named_task
 from flobc.chain.offchain_metadata import load_sites
 from flobc.chain.readers import ChainReader
-from flobc.chain.readers.decryption_keys import load_decryption_keys
+from flobc.chain.readers.decryption_keys import attach_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
@@ -116,7 +116,7 @@ def export(
 
     if wait_s:
         wait_for_block(location, None if height == "best" else height, wait_s, console)
-    reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
+    reader = attach_decryption_keys(location.open_for_command(), key_file, secrets)
     require_chain_id(reader.genesis, chain_id)
     height = choose_height(reader, height, location.path, console)
     if height:
@@ -299,7 +299,7 @@ def evaluate(
         print_results(results.rows, results.notes, console, results.test_rows)
         return
 
-    reader = load_decryption_keys(location.open_for_command(), key_file, secrets)
+    reader = attach_decryption_keys(location.open_for_command(), key_file, secrets)
     height = choose_height(reader, height, given, console)
 
     run_source = read_source(given)
