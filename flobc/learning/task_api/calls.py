@@ -31,6 +31,7 @@ def is_replaced(kind: type, single: str, many: str) -> bool:
         single: The name of a basic method, such as ``train``.
         many: The name of a method that must agree with it, such as ``train_many``.
     """
+    # Look for the most derived class that defines one of the two methods.
     for base in kind.__mro__:
         if many in vars(base):
             return False

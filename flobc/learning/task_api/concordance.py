@@ -31,18 +31,19 @@ def count_pairs(risks: npt.NDArray[Any], times: npt.NDArray[Any], is_event: npt.
         is_event: Whether the row has an event, (N,).
     """
     order = np.lexsort((~is_event, times))  # a row that is censored at the time of an event outlasts it
-    ordered = risks[order]
-    event_times, ties = np.unique(times[is_event], return_counts=True)
+    sorted_risks = risks[order]
+    event_times, events_per_time = np.unique(times[is_event], return_counts=True)
 
     concordant = np.zeros(len(risks))
     comparable = np.zeros(len(risks))
-    for start, count in zip(np.searchsorted(times[order], event_times), ties, strict=True):
-        now = slice(start, start + count)
-        later = slice(start + count, None)
-        for row in range(now.start, now.stop):
-            wins = (1 + np.sign(ordered[row] - ordered[later])) / 2
+    for start, num_events in zip(np.searchsorted(times[order], event_times), events_per_time, strict=True):
+        event_rows = slice(start, start + num_events)
+        later_rows = slice(start + num_events, None)
+        for row in range(event_rows.start, event_rows.stop):
+            # 1 for each later row with a lower risk, 0.5 for an equal risk, and 0 for a higher one.
+            wins = (1 + np.sign(sorted_risks[row] - sorted_risks[later_rows])) / 2
             concordant[row] += wins.sum()
-            concordant[later] += wins
-        comparable[now] += len(risks) - later.start
-        comparable[later] += count
+            concordant[later_rows] += wins
+        comparable[event_rows] += len(risks) - later_rows.start
+        comparable[later_rows] += num_events
     return PairCounts(concordant, comparable, order)

@@ -29,11 +29,15 @@ class Loader(Protocol):
     batch_sampler: Any
 
 
-def is_dataset(given: Any) -> bool:
+def is_dataset(candidate: Any) -> bool:
     """Return whether an object gives its items by their numbers. A tuple or an array more likely holds columns."""
-    if isinstance(given, Mapping | tuple | str) or hasattr(given, "__array__"):
+    if isinstance(candidate, Mapping | tuple | str) or hasattr(candidate, "__array__"):
         return False
-    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not _inherits(given, "IterableDataset")
+    return (
+        hasattr(candidate, "__len__")
+        and hasattr(candidate, "__getitem__")
+        and not _inherits(candidate, "IterableDataset")
+    )
 
 
 def _inherits(value: object, class_name: str) -> bool:
@@ -69,17 +73,20 @@ def list_sampled(loader: Any) -> Sequence[int]:
         DataError: Its sampler does more than choose a subset, shuffle or weight the examples.
     """
     sampler = loader.sampler if loader.batch_size else loader.batch_sampler
-    name = type(sampler).__name__
-    if name == "SubsetRandomSampler":
+    sampler_name = type(sampler).__name__
+    if sampler_name == "SubsetRandomSampler":
         return list(map(int, sampler.indices))
-    if name == "WeightedRandomSampler" and sampler.replacement and len(sampler.weights) == len(loader.dataset):
+    if sampler_name == "WeightedRandomSampler" and sampler.replacement and len(sampler.weights) == len(loader.dataset):
         return range(len(loader.dataset))
 
-    is_plain = name == "SequentialSampler" or (name == "RandomSampler" and not sampler.replacement)
-    if not is_plain or len(sampler) != len(loader.dataset):
+    reads_each_item_once = sampler_name == "SequentialSampler" or (
+        sampler_name == "RandomSampler" and not sampler.replacement
+    )
+    if not reads_each_item_once or len(sampler) != len(loader.dataset):
         raise DataError(
-            f"FLoBC divides the examples and chooses the batches itself, so it cannot use the sampler {name}; give the "
-            "DataLoader only a batch_size, or a WeightedRandomSampler with replacement and a weight for each example."
+            f"FLoBC divides the examples and chooses the batches itself, so it cannot use the sampler {sampler_name}; "
+            "give the DataLoader only a batch_size, or a WeightedRandomSampler with replacement and a weight for each "
+            "example."
         )
     return range(len(loader.dataset))
 
@@ -156,13 +163,13 @@ def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str |
         DataError: The item lacks the label or an input.
     """
     if isinstance(item, Mapping):
-        usual = "labels" if "labels" in item else "label"
-        return _split_entries(item, usual if label is None else label, inputs)
+        default_label = "labels" if "labels" in item else "label"
+        return _split_entries(item, default_label if label is None else label, inputs)
 
     is_tuple = isinstance(item, tuple | list)
     if is_tuple and isinstance(label, int):
-        place = label + len(item) if label < 0 else label
-        return _split_entries(dict(enumerate(item)), place, inputs)
+        label_position = label + len(item) if label < 0 else label
+        return _split_entries(dict(enumerate(item)), label_position, inputs)
     if is_tuple and len(item) == 2:
         return item[0], item[1]
 
@@ -178,20 +185,21 @@ def split_item(item: Any, label: str | int | None = None, inputs: Sequence[str |
 
 
 def _split_entries(item: Mapping[Any, Any], label: str | int, inputs: Sequence[str | int]) -> tuple[Any, Any]:
-    names = inputs or [name for name, value in item.items() if name != label and not _is_metadata(name, value)]
-    if not names or any(name not in item for name in (label, *names)):
-        wanted = f"the inputs {', '.join(map(repr, inputs))}" if inputs else "at least one input of numbers"
+    """Return the inputs and the label of an item whose entries have names or positions, as ``split_item`` does."""
+    input_names = inputs or [name for name, value in item.items() if name != label and not _is_metadata(name, value)]
+    if not input_names or any(name not in item for name in (label, *input_names)):
+        required_inputs = f"the inputs {', '.join(map(repr, inputs))}" if inputs else "at least one input of numbers"
         raise DataError(
-            f"The dataset's items need the label {label!r} and {wanted}, but have the names "
+            f"The dataset's items need the label {label!r} and {required_inputs}, but have the names "
             f"{', '.join(map(str, item))}; name the label with label=... in DatasetExamples or collect_examples."
         )
 
-    chosen = {name: item[name] for name in names}
-    if len(chosen) == 1:
-        return item[names[0]], item[label]
+    inputs_by_name = {name: item[name] for name in input_names}
+    if len(inputs_by_name) == 1:
+        return item[input_names[0]], item[label]
     if isinstance(label, int):  # the item was a tuple
-        return tuple(chosen.values()), item[label]
-    return chosen, item[label]
+        return tuple(inputs_by_name.values()), item[label]
+    return inputs_by_name, item[label]
 
 
 def _is_metadata(name: object, value: Any) -> bool:

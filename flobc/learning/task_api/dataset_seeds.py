@@ -18,7 +18,7 @@ SEED_SPACE = 2**63
 _NUMPY_SEED_SPACE = 2**32
 
 _equal_generators: dict[tuple[int, ...], dict[str, str]] = {}
-"""The results of ``_find_equal``, by the ids of living owners."""
+"""The results of ``_label_equal_generators``, by the ids of living owners."""
 
 
 @contextmanager
@@ -88,30 +88,31 @@ def seed_own_generators(owners: Iterable[Any], set_seed: Callable[[Any, str], No
             the transforms of an image and of its mask still move in the same way.
     """
     owners = tuple(owners)
-    common_labels = _find_equal(owners)
-    kinds = _list_generator_kinds()
-    seen: set[int] = set()
+    common_labels = _label_equal_generators(owners)
+    generator_types = _list_generator_kinds()
+    visited_ids: set[int] = set()
 
     def visit(owner: Any) -> None:
-        if id(owner) in seen:
+        if id(owner) in visited_ids:
             return
-        seen.add(id(owner))
-        if isinstance(owner, kinds):
-            set_seed(owner, str(len(seen)))
+        visited_ids.add(id(owner))
+        if isinstance(owner, generator_types):
+            set_seed(owner, str(len(visited_ids)))
             return
 
-        # The methods of Albumentations and of MONAI, which also seed the transforms inside.
-        method = getattr(type(owner), "set_random_seed", getattr(type(owner), "set_random_state", None))
-        if method is not None:
-            method(owner, random.getrandbits(32))
+        # Albumentations and MONAI have these methods for seeding, which also seed the transforms inside an object. An
+        # object that is not callable, such as a dataset, may have further parts to visit.
+        seeding_method = getattr(type(owner), "set_random_seed", getattr(type(owner), "set_random_state", None))
+        if seeding_method is not None:
+            seeding_method(owner, random.getrandbits(32))
             if callable(owner):
                 return
 
         for _, part in _iterate_parts(owner):
             visit(part)
 
-    for each in owners:
-        visit(each)
+    for root_owner in owners:
+        visit(root_owner)
 
     if common_labels:
         for path, generator in _list_generators(owners).items():
@@ -119,8 +120,11 @@ def seed_own_generators(owners: Iterable[Any], set_seed: Callable[[Any, str], No
                 set_seed(generator, common_labels[path])
 
 
-def _find_equal(owners: Sequence[Any]) -> dict[str, str]:
-    """Return a common label for the paths of generators whose states were equal before the first read."""
+def _label_equal_generators(owners: Sequence[Any]) -> dict[str, str]:
+    """Return a label for each generator that began in the same state as another, by its path of attributes.
+
+    Generators with equal states get the same label. The result is cached, because the first read changes the states.
+    """
     key = tuple(id(owner) if hasattr(owner, "__dict__") else 0 for owner in owners)
     if key in _equal_generators:
         return _equal_generators[key]
@@ -133,7 +137,7 @@ def _find_equal(owners: Sequence[Any]) -> dict[str, str]:
         if len(paths) > 1:
             labels |= dict.fromkeys(paths, paths[0])
 
-    # The entry goes with its first owner that is freed, because a new object may get the same id.
+    # Delete the cache entry as soon as one of the owners is freed, because a new object may get the same id.
     for owner in owners:
         with suppress(TypeError):  # a list allows no weak reference, and has no attributes either
             weakref.finalize(owner, _equal_generators.pop, key, None)
@@ -142,21 +146,24 @@ def _find_equal(owners: Sequence[Any]) -> dict[str, str]:
 
 
 def _list_generators(owners: Sequence[Any]) -> dict[str, Any]:
-    """Return all generators by their paths of attributes. Libraries replace a generator to seed it."""
-    kinds = _list_generator_kinds()
-    found = {}
-    seen = set()
+    """Return all generators of the owners, by their paths of attributes.
+
+    A path identifies a generator better than the object does, because libraries replace a generator to seed it.
+    """
+    generator_types = _list_generator_kinds()
+    generators = {}
+    visited_ids = set()
     waiting = [(str(index), owner) for index, owner in enumerate(owners)]
     while waiting:
         path, owner = waiting.pop()
-        if id(owner) in seen:
+        if id(owner) in visited_ids:
             continue
-        seen.add(id(owner))
+        visited_ids.add(id(owner))
 
-        if isinstance(owner, kinds):
-            found[path] = owner
+        if isinstance(owner, generator_types):
+            generators[path] = owner
         waiting += [(f"{path}.{name}", part) for name, part in _iterate_parts(owner)]
-    return found
+    return generators
 
 
 def _list_generator_kinds() -> tuple[type, ...]:

@@ -28,9 +28,9 @@ def find_mask(graph: Any, labels: Any, part: str) -> npt.NDArray[np.bool_] | Non
         DataError: A mask has another form, or two different masks of one name fit the labels.
     """
     masks: dict[str, Any] = {}
-    shape = tuple(getattr(labels, "shape", ()))
+    label_shape = tuple(getattr(labels, "shape", ()))
     for name, mask in _iterate_masks(graph):
-        is_stacked = isinstance(graph, Mapping | tuple | list) and mask.shape == shape[:2]
+        is_stacked = isinstance(graph, Mapping | tuple | list) and mask.shape == label_shape[:2]
         has_one_per_row = mask.ndim == 1 or is_stacked
         if not has_one_per_row or mask.dtype not in (np.bool_, np.uint8) or not hasattr(labels, "shape"):
             raise DataError(
@@ -38,10 +38,10 @@ def find_mask(graph: Any, labels: Any, part: str) -> npt.NDArray[np.bool_] | Non
                 "of labels; choose one column of several splits, and convert indices with index_to_mask."
             )
 
-        if mask.shape != shape[: mask.ndim]:
+        if mask.shape != label_shape[: mask.ndim]:
             continue
-        first = masks.setdefault(name, mask.astype(bool))
-        if not np.array_equal(first, mask > 0):
+        first_mask = masks.setdefault(name, mask.astype(bool))
+        if not np.array_equal(first_mask, mask > 0):
             raise DataError(f"A graph has several {name} that fit its labels; keep only that of the labelled nodes.")
 
     if not masks:  # the labels may be those of whole graphs

@@ -35,8 +35,9 @@ def digest_numbers(values: Any) -> bytes:
     if array.dtype.kind != "f":
         return digest_text(f"{array.shape} {hashlib.sha256(array.astype('<i8').tobytes()).hexdigest()}")
 
-    # Only two sums are rounded, because among many numbers one always lies at the edge between two rounded values.
-    # The logarithmic scale keeps a large number from hiding the others, and the factors show their order.
+    # Round only two sums, not each number: among many numbers, one always lies at the edge between two rounded values.
+    # The logarithmic scale (arcsinh) keeps a large number from hiding the others. The factor for each position makes
+    # the sums depend on the order of the numbers.
     terms = np.arcsinh(np.nan_to_num(array.ravel().astype(float), posinf=1, neginf=-1))
     terms *= 2 + np.cos(np.arange(array.size))
     return digest_text(f"{array.shape} {np.abs(terms).sum():.4e} {np.abs(2 * terms + np.abs(terms)).sum():.4e}")
@@ -75,17 +76,17 @@ def describe_disagreement(
         A sentence that says what differs and how to fix it, or None if nothing does.
     """
     has_classes = any(name.startswith(_CLASS) for name in agreed)
-    compared = (name for name in own if name in agreed or (has_classes and name.startswith(_CLASS)))
-    names = [name for name in compared if own[name] != agreed.get(name) and name != LOOP_LENGTH]
-    if not names:
+    compared_names = (name for name in own if name in agreed or (has_classes and name.startswith(_CLASS)))
+    differing_names = [name for name in compared_names if own[name] != agreed.get(name) and name != LOOP_LENGTH]
+    if not differing_names:
         return None
 
-    if names[0].startswith(_CLASS):
+    if differing_names[0].startswith(_CLASS):
         return (
-            f"{party} numbers its classes (class_to_idx) differently from the chain, first the {names[0]}; add "
-            'flobc.common_classes("classes", train_set, validation_set) (`flobc docs scripts sites-must-agree`).'
+            f"{party} numbers its classes (class_to_idx) differently from the chain, first the {differing_names[0]}; "
+            'add flobc.common_classes("classes", train_set, validation_set) (`flobc docs scripts sites-must-agree`).'
         )
-    if names[0] == VOCABULARY:
+    if differing_names[0] == VOCABULARY:
         return f"{party} has another {VOCABULARY} than the chain's model; load the same tokenizer at all sites."
 
     advice = "build the model with the same constants at all sites"
@@ -94,7 +95,7 @@ def describe_disagreement(
             'take statistics from mean, std = flobc.common_statistics("NAME", values), draw random constants with a '
             "fixed seed, and keep a site's own values outside the model (`flobc docs scripts sites-must-agree`)"
         )
-    return f"{party} has other values in {', '.join(names[:4])} than the chain's model; {advice}."
+    return f"{party} has other values in {', '.join(differing_names[:4])} than the chain's model; {advice}."
 
 
 def describe_other_clock(script: str, own: Mapping[str, bytes], agreed: Mapping[str, bytes]) -> str | None:

@@ -18,8 +18,8 @@ CONSTANT_PREFIX = "constant:"
 DIGEST_PREFIXES = (FILE_PREFIX, CONSTANT_PREFIX)
 """A genesis has only a digest under such a name, and no tensor of a state dict."""
 ADAPTER_CONFIG = "adapter_config.json"
-_BASE = "base_model_name_or_path"
-_ABOUT_ORIGIN = ("peft_version", "transformers_version", "is_local", "local_files_only")
+_BASE_PATH_FIELD = "base_model_name_or_path"
+_PARTY_SPECIFIC_FIELDS = ("peft_version", "transformers_version", "is_local", "local_files_only")
 """These fields differ between parties that have the same model."""
 
 
@@ -41,13 +41,14 @@ def compute_file_digest(path: Path) -> bytes:
             return hashlib.file_digest(file, "sha256").digest()
 
     # An adapter's revision counts, because peft loads the base at this commit.
-    ignored = _ABOUT_ORIGIN if path.name == ADAPTER_CONFIG else (*_ABOUT_ORIGIN, "revision")
+    ignored_fields = _PARTY_SPECIFIC_FIELDS if path.name == ADAPTER_CONFIG else (*_PARTY_SPECIFIC_FIELDS, "revision")
     try:
-        fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in ignored}
+        fields = {name: value for name, value in json.loads(path.read_bytes()).items() if name not in ignored_fields}
     except (ValueError, AttributeError, RecursionError) as error:
         raise DataError(f"{path.name} is damaged ({error})") from error
-    if PureWindowsPath(str(fields.get(_BASE))).anchor:  # each party has its base in another folder
-        fields[_BASE] = "/"
+    # Each party has the pretrained base in another folder, so all absolute paths count as equal.
+    if PureWindowsPath(str(fields.get(_BASE_PATH_FIELD))).anchor:
+        fields[_BASE_PATH_FIELD] = "/"
 
     canonical = json.dumps(fields, sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(canonical.encode()).digest()

@@ -64,6 +64,11 @@ def observing_seeds(observer: Observer | None) -> Iterator[None]:
 
 
 def _wrap(library: str, module: str, name: str, original: Callable[..., object]) -> Callable[..., object]:
+    """Return a function that calls the seed function ``original``, and then tells the observer the ``library``.
+
+    ``module`` and ``name`` say where the original is defined.
+    """
+
     def wrapper(*arguments: object, **options: object) -> object:
         observer = _observer.get()
         with observing_seeds(None):
@@ -72,7 +77,7 @@ def _wrap(library: str, module: str, name: str, original: Callable[..., object])
                 observer(library)
         return result
 
-    # So that pickle finds it, as in DataLoader(worker_init_fn=numpy.random.seed).
+    # Give the wrapper the original's name, so that pickle finds it, as in DataLoader(worker_init_fn=numpy.random.seed).
     wrapper.__module__ = module
     wrapper.__qualname__ = name
     vars(wrapper)["__wrapped__"] = original
@@ -90,7 +95,10 @@ class _Alias(NamedTuple):
 
 @lru_cache(maxsize=1)
 def _find_aliases(_module_count: int) -> list[_Alias]:
-    """Search all loaded modules for seed functions. The argument only repeats the search after an import."""
+    """Return each variable of a loaded module that holds a seed function, together with its wrapper.
+
+    The argument is only the cache key: an import changes the number of modules, and so repeats the search.
+    """
     wrappers = _build_wrappers()
     aliases = []
     for module in sys.modules.copy().values():
@@ -125,6 +133,7 @@ def _build_wrappers() -> dict[int, Callable[..., object]]:
 
 @contextmanager
 def _wrapping() -> Iterator[None]:
+    """Context manager: replace the seed functions by their wrappers in all loaded modules, and undo that afterwards."""
     aliases = _find_aliases(len(sys.modules))
     for namespace, name, function, wrapper in aliases:
         if namespace.get(name) is function:

@@ -20,10 +20,10 @@ logger = logging.getLogger(__name__)
 
 NO_SKILL = "The model is no better than a constant answer on the test set"
 WHAT_TO_TRY = "Try more --rounds or another --learning-rate, and check that the inputs can predict the labels."
-_SHUFFLES = 10
+_NUM_SHUFFLES = 10
 _DEVIATIONS = 2.4
 """With ten shuffles, a model without skill is further ahead than this in about one of 40 test sets (Student's t)."""
-_EXAMPLES = 2048
+_MAX_EXAMPLES = 2048
 """This many examples show a correlation of 0.05. More would only take time and memory."""
 _ROUNDING = 1e-6
 """A sum of float32 numbers changes by about this share with their order."""
@@ -45,24 +45,25 @@ def compare_with_shuffled_labels(task: Task, vector: Vector, test: Examples) -> 
         return []
 
     generator = np.random.default_rng(0)
-    sample = test[np.sort(generator.permutation(len(test))[:_EXAMPLES])]
+    sample = test[np.sort(generator.permutation(len(test))[:_MAX_EXAMPLES])]
 
     def compute_loss(order: Indices) -> float:
         return task.evaluate(vector, Examples(sample.features, sample.labels[order])).loss
 
     try:
-        own = compute_loss(np.arange(len(sample)))
-        if math.isclose(own, compute_loss(np.zeros(len(sample), np.int64)), rel_tol=_ROUNDING):
+        true_loss = compute_loss(np.arange(len(sample)))
+        # Row 0 everywhere gives all examples the same label.
+        if math.isclose(true_loss, compute_loss(np.zeros(len(sample), np.int64)), rel_tol=_ROUNDING):
             return []  # the loss does not read the labels, as in clustering
-        shuffled = np.array([compute_loss(generator.permutation(len(sample))) for _ in range(_SHUFFLES)])
+        shuffled_losses = np.array([compute_loss(generator.permutation(len(sample))) for _ in range(_NUM_SHUFFLES)])
     except Exception as error:  # the user's own task may raise anything for made-up examples
         logger.warning("The model of %s cannot be compared with a constant answer: %s", task.name, error)
         return []
-    if not np.isfinite([own, *shuffled]).all():
+    if not np.isfinite([true_loss, *shuffled_losses]).all():
         return []
 
-    lead = shuffled.mean() - own
-    lead_by_chance = _DEVIATIONS * shuffled.std(ddof=1) + _ROUNDING * abs(own)
+    lead = shuffled_losses.mean() - true_loss
+    lead_by_chance = _DEVIATIONS * shuffled_losses.std(ddof=1) + _ROUNDING * abs(true_loss)
     if lead > lead_by_chance:
         return []
     return [f"{NO_SKILL}: shuffling the labels raises its loss by no more than chance. {WHAT_TO_TRY}"]

@@ -23,10 +23,10 @@ from flobc.learning.task_api.graph_masks import MASKS, find_mask
 from flobc.learning.task_api.lazy_array import LazyArray
 from flobc.learning.task_api.task import DatasetExamples, Examples, Splits, list_arrays
 
-_ROWS = 200_000
-_ARRAY_BYTES = 1 << 28
-_ITEMS = 2048
-_ITEM_BYTES = 1 << 25
+_MAX_ROWS = 200_000
+_MAX_ARRAY_BYTES = 1 << 28
+_MAX_ITEMS = 2048
+_MAX_ITEM_BYTES = 1 << 25
 """Contents are compared for at most this much of each part of arrays, or of a dataset: about a second of reading."""
 _DEVIATIONS = 5
 """This many standard deviations, because repeated rows come in clusters, and an alarm must not come by chance."""
@@ -50,22 +50,25 @@ class _Keys:
 
 def describe_overlap(splits: Splits) -> list[str]:
     """Return a sentence for the test and for the validation examples, if some of them are training examples."""
-    trained = _read_keys(splits.train)
+    training_keys = _read_keys(splits.train)
     sentences = []
     for name, effect in _EFFECTS.items():
         part = getattr(splits, name)
         keys = _read_keys(part)
 
-        nodes = _count_shared(trained.nodes, keys.nodes)
-        if nodes:
+        num_shared_nodes = _count_shared(training_keys.nodes, keys.nodes)
+        if num_shared_nodes:
             sentences.append(
-                f"At least {nodes:,} nodes of {MASKS[name]} are also in train_mask, so {effect}; separate the masks."
+                f"At least {num_shared_nodes:,} nodes of {MASKS[name]} are also in train_mask, so {effect}; "
+                "separate the masks."
             )
             continue
 
-        count = max(_count_shared(trained.places, keys.places), count_copies(trained.contents, keys.contents))
-        if count:
-            share = "All" if count == len(part) else f"At least {count:,} of the"
+        num_shared_examples = max(
+            _count_shared(training_keys.places, keys.places), count_copies(training_keys.contents, keys.contents)
+        )
+        if num_shared_examples:
+            share = "All" if num_shared_examples == len(part) else f"At least {num_shared_examples:,} of the"
             sentences.append(
                 f"{share} {len(part):,} {name} examples are also training examples, so {effect}; keep them out of the "
                 "training data."
@@ -79,33 +82,38 @@ def _count_shared(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> 
 
 
 def count_copies(trained: Sequence[Hashable], held_out: Sequence[Hashable]) -> int:
-    """Return how many held-out examples equal a training example, or 0 if natural repeats explain them."""
-    shared = _count_shared(trained, held_out)
-    if not shared:
+    """Return how many held-out examples equal a training example, or 0 if natural repeats explain them.
+
+    Both arguments hold a hash for each example. The rate at which training examples repeat each other predicts how many
+    matches occur by chance, and only a clear excess counts.
+    """
+    num_shared = _count_shared(trained, held_out)
+    if not num_shared:
         return 0
 
-    repeated = sum(count for count in Counter(trained).values() if count > 1)
+    num_repeated = sum(count for count in Counter(trained).values() if count > 1)
     is_constant = len(held_out) > 1 and len(set(held_out)) == 1
-    is_whole_copy = held_out == trained or (shared == len(held_out) and not repeated)
+    is_whole_copy = held_out == trained or (num_shared == len(held_out) and not num_repeated)
     if is_whole_copy and not is_constant:
-        return shared
+        return num_shared
 
-    rate = (repeated + 1) / (len(trained) + 2)
+    repeat_rate = (num_repeated + 1) / (len(trained) + 2)
     # The last factor allows for the rate being an estimate too, made from pairs of training examples.
-    variance = len(held_out) * rate * (1 - rate) * (1 + 2 * len(held_out) / len(trained))
-    most_by_chance = 1 + len(held_out) * rate + _DEVIATIONS * math.sqrt(variance)
-    return shared if shared > most_by_chance else 0
+    variance = len(held_out) * repeat_rate * (1 - repeat_rate) * (1 + 2 * len(held_out) / len(trained))
+    most_by_chance = 1 + len(held_out) * repeat_rate + _DEVIATIONS * math.sqrt(variance)
+    return num_shared if num_shared > most_by_chance else 0
 
 
 def _read_keys(examples: Examples) -> _Keys:
+    """Return the places and the hashes by which examples are compared. Of a large part, only some are read."""
     if isinstance(examples, DatasetExamples):
         return _read_dataset(examples)
 
     features = [array for _, array in list_arrays(examples.features)]
     arrays = [*map(_get_stored, features), examples.labels]
     row_bytes = sum(array[:1].nbytes for array in arrays)
-    count = min(len(examples), _ROWS, _ARRAY_BYTES // max(1, row_bytes))
-    contents: list[Hashable] = [hash(tuple(array[row].tobytes() for array in arrays)) for row in range(count)]
+    num_rows = min(len(examples), _MAX_ROWS, _MAX_ARRAY_BYTES // max(1, row_bytes))
+    contents: list[Hashable] = [hash(tuple(array[row].tobytes() for array in arrays)) for row in range(num_rows)]
 
     # Rows in files have no address, and all rows of a broadcast array have the same one.
     if any(isinstance(array, LazyArray) for array in features) or not arrays[0].strides[0]:
@@ -122,33 +130,34 @@ def _get_stored(array: Any) -> Any:
         return array
     if array.checksums.size:
         return array.checksums
-    return np.array([hash((id(array.read), str(source))) for source in array.sources[:_ROWS]])
+    return np.array([hash((id(array.read), str(source))) for source in array.sources[:_MAX_ROWS]])
 
 
 def _read_dataset(examples: DatasetExamples) -> _Keys:
+    """Return the places of all examples of a dataset, and the hashes of as many as the limits allow to read."""
     indices = examples.indices.tolist()
-    located = [locate_item(examples.dataset, index) for index in indices]
-    keys = _Keys(places=[_name_place(dataset, index) for dataset, index in located])
+    locations = [locate_item(examples.dataset, index) for index in indices]
+    keys = _Keys(places=[_name_place(dataset, index) for dataset, index in locations])
 
-    # In the dataset's own order, so that the same end of each copy is read.
-    rows = np.argsort([index for _, index in located], kind="stable")[:_ITEMS]
-    left_bytes = _ITEM_BYTES
-    # This party may lack some files, and training names any real fault.
+    # Read in the order of the underlying dataset, so that two copies of a dataset give the same first examples.
+    rows = np.argsort([index for _, index in locations], kind="stable")[:_MAX_ITEMS]
+    remaining_bytes = _MAX_ITEM_BYTES
+    # Stop at an example that cannot be read. This party may lack some files, and training reports any real fault.
     with restoring_defaults(), suppress(DataError):
         for row in rows:
             inputs, labels = examples.read(indices[row])
             pieces = tuple(iterate_bytes((inputs, labels)))
-            content = hash(pieces)
+            content_hash = hash(pieces)
 
             mask = find_mask(inputs, labels, examples.part)
             if mask is None:
-                keys.contents.append(content)
+                keys.contents.append(content_hash)
             else:
                 keys.places.clear()  # the parts may share a graph, if its masks separate them
-                keys.nodes += [(content, node) for node in np.flatnonzero(mask).tolist()]
+                keys.nodes += [(content_hash, node) for node in np.flatnonzero(mask).tolist()]
 
-            left_bytes -= sum(map(len, pieces))
-            if left_bytes < 0:
+            remaining_bytes -= sum(map(len, pieces))
+            if remaining_bytes < 0:
                 break
     return keys
 

@@ -267,11 +267,11 @@ class DatasetExamples(Examples):
         Args:
             indices: Their numbers in the whole dataset, not among these examples. Shape (N,).
         """
-        chosen = copy.copy(self)
-        chosen.indices = indices
-        for cached in ("features", "labels"):
-            vars(chosen).pop(cached, None)
-        return chosen
+        examples = copy.copy(self)
+        examples.indices = indices
+        for cached_name in ("features", "labels"):
+            vars(examples).pop(cached_name, None)
+        return examples
 
     def _as_part(self, part: str) -> DatasetExamples:
         """Return the same examples as the ``train``, ``validation`` or ``test`` part of ``Splits``."""
@@ -287,8 +287,8 @@ class DatasetExamples(Examples):
             DataError: An example cannot be read, or the labels cannot become one array.
         """
         rows = self._read_rows(_LABEL)
-        first = rows[0] if rows else None
-        targets = first if isinstance(first, list | tuple) else [first]
+        first_label = rows[0] if rows else None
+        targets = first_label if isinstance(first_label, list | tuple) else [first_label]
         if any(isinstance(target, Mapping) for target in targets):
             raise DataError(
                 f"The labels of {self!r} are dictionaries, but partitions by labels and attacks on data need one array "
@@ -312,7 +312,7 @@ class DatasetExamples(Examples):
 
     def has_single_labels(self) -> bool:
         """Return whether the first label is one number, unlike a mask or a sequence."""
-        with suppress(DataError):  # an item may hold several crops, and training names any real fault
+        with suppress(DataError):  # an item may hold several crops; training reports any real fault
             return self[:1].labels.size == 1
         return False
 
@@ -355,10 +355,10 @@ def stack_inputs(rows: Sequence[Any]) -> Features:
     Raises:
         DataError: The examples differ in shape, or have several inputs without names.
     """
-    first = rows[0] if rows else None
-    if isinstance(first, Mapping):
-        return {name: _as_array([np.asarray(row[name]) for row in rows], f"features {name!r}") for name in first}
-    if isinstance(first, tuple) and any(map(np.ndim, first)):
+    first_row = rows[0] if rows else None
+    if isinstance(first_row, Mapping):
+        return {name: _as_array([np.asarray(row[name]) for row in rows], f"features {name!r}") for name in first_row}
+    if isinstance(first_row, tuple) and any(map(np.ndim, first_row)):
         raise DataError(
             "Several inputs in arrays need names; let the dataset return them as a dictionary, or give it to Splits as "
             "it is."
@@ -389,12 +389,12 @@ def describe_features(features: Features) -> str:
 
 def concatenate(parts: Sequence[Examples]) -> Examples:
     """Return the examples of all parts, in order. Parts of one dataset stay in it, and are not read."""
-    lazy = [part for part in parts if isinstance(part, DatasetExamples)]
-    if len(lazy) == len(parts) and all(part.dataset is lazy[0].dataset for part in lazy):
-        return lazy[0].with_indices(np.concatenate([part.indices for part in lazy]))
+    dataset_parts = [part for part in parts if isinstance(part, DatasetExamples)]
+    if len(dataset_parts) == len(parts) and all(part.dataset is dataset_parts[0].dataset for part in dataset_parts):
+        return dataset_parts[0].with_indices(np.concatenate([part.indices for part in dataset_parts]))
 
-    named = [dict(list_arrays(part.features)) for part in parts]
-    features = {name: _join([part[name] for part in named]) for name in named[0]}
+    arrays_by_part = [dict(list_arrays(part.features)) for part in parts]
+    features = {name: _join([part[name] for part in arrays_by_part]) for name in arrays_by_part[0]}
     labels = np.concatenate([part.labels for part in parts])
     return Examples(features if isinstance(parts[0].features, Mapping) else features[""], labels)
 
@@ -478,8 +478,8 @@ class Splits:
         validation_groups: npt.ArrayLike | None = None,
         test_groups: npt.ArrayLike | None = None,
     ) -> None:
-        for name, given in (("train", train), ("validation", validation), ("test", test)):
-            part = given if isinstance(given, Examples) else DatasetExamples(given)
+        for name, examples in (("train", train), ("validation", validation), ("test", test)):
+            part = examples if isinstance(examples, Examples) else DatasetExamples(examples)
             if isinstance(part, DatasetExamples):
                 part = part._as_part(name)
             object.__setattr__(self, name, part)
@@ -488,14 +488,14 @@ class Splits:
         self._set_groups("validation_groups", validation_groups, "validation", len(self.validation))
         self._set_groups("test_groups", test_groups, "test", len(self.test))
 
-    def _set_groups(self, name: str, given: npt.ArrayLike | None, part: str, count: int) -> None:
-        names = None if given is None else np.asarray(given).astype(np.str_)
-        if names is not None and names.shape != (count,):
+    def _set_groups(self, name: str, groups: npt.ArrayLike | None, part: str, num_examples: int) -> None:
+        group_names = None if groups is None else np.asarray(groups).astype(np.str_)
+        if group_names is not None and group_names.shape != (num_examples,):
             raise DataError(
-                f"The {name} should name the group of each {part} example, so {count} names, but have the shape "
-                f"{names.shape}."
+                f"The {name} should name the group of each {part} example, so {num_examples} names, but have the shape "
+                f"{group_names.shape}."
             )
-        object.__setattr__(self, name, names)
+        object.__setattr__(self, name, group_names)
 
 
 @dataclass(frozen=True)

@@ -124,8 +124,10 @@ class TrainSettings:
         factor = min(1.0, (height + 1) / (self.warmup_rounds + 1))
 
         if self.schedule != "constant":
-            last = self.schedule_rounds - 1
-            progress = max(0, min(height, last) - self.warmup_rounds) / (self.schedule_rounds - self.warmup_rounds)
+            last_height = self.schedule_rounds - 1
+            progress = max(0, min(height, last_height) - self.warmup_rounds) / (
+                self.schedule_rounds - self.warmup_rounds
+            )
             if self.schedule == "linear":
                 factor *= 1.0 - progress
             else:
@@ -146,7 +148,8 @@ def encode_train_settings(settings: TrainSettings, budget: float = 0.0) -> str:
         values[BUDGET_NAME] = budget
 
     for name in ("micro_batch_size", "validation_examples"):
-        if not values[name]:  # so chains without it keep their ids
+        # Leave these out while they are 0, so that chains which do not use them keep their ids.
+        if not values[name]:
             del values[name]
     if settings.optimizer == OWN_OPTIMIZER:  # a chain must not state defaults that nothing reads
         defaults = list_train_settings(TrainSettings())

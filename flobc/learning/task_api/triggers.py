@@ -76,6 +76,7 @@ def _validate_names(triggers: Sequence[Trigger]) -> None:
 
 
 def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
+    """Return the probe for a trigger, or None with a warning if all examples have the trigger's target class."""
     labels = examples.labels
     if labels.ndim != 1 or labels.dtype.kind not in "iub":
         raise UsageError(f"The trigger {trigger.name} needs one class number per example, but the labels are none.")
@@ -90,13 +91,18 @@ def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
         return None
 
     step = math.ceil(len(rows) / PROBE_EXAMPLES)  # not the first examples, because data may be sorted by class
-    others = examples[rows[::step]]
-    targets = np.full_like(others.labels, trigger.target)
+    non_target_examples = examples[rows[::step]]
+    targets = np.full_like(non_target_examples.labels, trigger.target)
 
-    marked = trigger.mark(map_arrays(others.features, np.array))
-    if marked is None:
+    marked_features = trigger.mark(map_arrays(non_target_examples.features, np.array))
+    if marked_features is None:
         raise UsageError(f"The function of the trigger {trigger.name} returns nothing; return the marked features.")
-    return Probe(trigger.name, trigger.target, Examples(others.features, targets), Examples(marked, targets))
+    return Probe(
+        trigger.name,
+        trigger.target,
+        Examples(non_target_examples.features, targets),
+        Examples(marked_features, targets),
+    )
 
 
 def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> list[TriggerResult]:
@@ -116,14 +122,14 @@ def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> lis
     results = []
     for probe in probes:
         try:
-            unmarked = task.evaluate(vector, probe.unmarked).accuracy
-            marked = task.evaluate(vector, probe.marked).accuracy
+            unmarked_share = task.evaluate(vector, probe.unmarked).accuracy
+            marked_share = task.evaluate(vector, probe.marked).accuracy
         except FlobcError:
             raise
         except Exception as error:  # a mistake in a trigger must not stop a validator
             raise UsageError(f"The trigger {probe.name} cannot be tested ({describe_origin(error)}).") from error
 
-        if math.isnan(unmarked + marked):
+        if math.isnan(unmarked_share + marked_share):
             raise UsageError(f"The trigger {probe.name} cannot be tested, because the task reports no accuracy.")
-        results.append(TriggerResult(probe.name, probe.target, unmarked, marked))
+        results.append(TriggerResult(probe.name, probe.target, unmarked_share, marked_share))
     return results

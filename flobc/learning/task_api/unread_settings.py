@@ -12,9 +12,17 @@ from flobc.learning.task_api.task import ModelInfo, Task
 from flobc.learning.task_api.train_settings import TrainSettings, list_train_settings
 from flobc.text.warning_once import warn_once
 
-_SCHEDULE = ("warmup_rounds", "schedule", "schedule_rounds")
+_SCHEDULE_SETTINGS = ("warmup_rounds", "schedule", "schedule_rounds")
 """FLoBC applies these to the learning rate, so a loop has to read only that."""
-_ADDITIONS = ("momentum", "weight_decay", "clip_norm", "autocast", "warmup_rounds", "schedule", "micro_batch_size")
+_OPT_IN_SETTINGS = (
+    "momentum",
+    "weight_decay",
+    "clip_norm",
+    "autocast",
+    "warmup_rounds",
+    "schedule",
+    "micro_batch_size",
+)
 """These are off unless the user asks for them, also in a task's own settings."""
 
 
@@ -38,23 +46,23 @@ def requiring_reads(task: Task, settings: TrainSettings) -> Iterator[TrainSettin
         UsageError: The task ignored a requested setting in the first round. Later rounds only warn, so that a plan
             cannot stop all trainers.
     """
-    asked = _list_asked(task, settings)
-    if not asked:
+    requested_names = _list_requested(task, settings)
+    if not requested_names:
         yield settings
         return
 
-    watched = _WatchedSettings(**vars(settings))
-    read: set[str] = set()
-    _reads[id(watched)] = read
+    watched_settings = _WatchedSettings(**vars(settings))
+    read_names: set[str] = set()
+    _reads[id(watched_settings)] = read_names
     try:
-        yield watched
+        yield watched_settings
     finally:
-        del _reads[id(watched)]
+        del _reads[id(watched_settings)]
 
-    for name in asked:
-        needed = "learning_rate" if name in _SCHEDULE else name
-        if read.isdisjoint((name, needed, "__dict__")):
-            _report_unread(task, settings, name, needed)
+    for name in requested_names:
+        required_name = "learning_rate" if name in _SCHEDULE_SETTINGS else name
+        if read_names.isdisjoint((name, required_name, "__dict__")):
+            _report_unread(task, settings, name, required_name)
 
 
 def _report_unread(task: Task, settings: TrainSettings, name: str, needed: str) -> None:
@@ -64,8 +72,11 @@ def _report_unread(task: Task, settings: TrainSettings, name: str, needed: str) 
         f"settings.{needed}; apply it in the loop or its optimizer, or leave it out."
     )
 
-    # A task's defaults may merely describe its loop. These two are requests wherever they are set.
-    is_request = name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_own(task)[name]
+    # A value that equals the task's default may merely describe its loop, and so is no request. The exceptions are
+    # proximal_mu and micro_batch_size, which are requests wherever they are set.
+    is_request = (
+        name in ("proximal_mu", "micro_batch_size") or getattr(settings, name) != _list_task_defaults(task)[name]
+    )
     if settings.round == settings.first_round and is_request:
         raise UsageError(sentence)
     warn_once(sentence)
@@ -76,23 +87,31 @@ def list_model_settings(info: ModelInfo) -> dict[str, Any]:
     return {"learning_rate": info.learning_rate} if info.learning_rate else {}
 
 
-def _list_own(task: Task) -> dict[str, object]:
+def _list_task_defaults(task: Task) -> dict[str, object]:
     """Return the settings of a run without options."""
     return list_train_settings(task.default_settings) | list_model_settings(task.model_info())
 
 
-def _list_asked(task: Task, settings: TrainSettings) -> list[str]:
-    """Return the settings that are on or differ from the task's own, unless it is known which ones the task reads."""
+def _list_requested(task: Task, settings: TrainSettings) -> list[str]:
+    """Return the names of the settings that the task's loop must read: those switched on or changed by the user.
+
+    Return none for a task that declares which settings it reads, or that trains with FLoBC's own loop.
+    """
     if has_capability(task, SuggestingTask) or (has_capability(task, LoopDeclaringTask) and not task.has_own_loop):
         return []
 
-    own = _list_own(task) | {"proximal_mu": 0.0, "validation_examples": settings.validation_examples}
-    off = list_train_settings(TrainSettings())
-    asked = []
+    task_defaults = _list_task_defaults(task) | {
+        "proximal_mu": 0.0,
+        "validation_examples": settings.validation_examples,
+    }
+    neutral_values = list_train_settings(TrainSettings())
+    requested_names = []
     for name, value in list_train_settings(settings).items():
-        is_changed = value not in (None, own[name])
-        is_switched_on = name in _ADDITIONS and value != off[name]
+        is_changed = value not in (None, task_defaults[name])
+        is_switched_on = name in _OPT_IN_SETTINGS and value != neutral_values[name]
         if is_changed or is_switched_on:
-            asked.append(name)
+            requested_names.append(name)
 
-    return sorted(asked, key=lambda name: name not in _SCHEDULE)  # a schedule also makes the rate differ
+    # Put the settings of a schedule first. A schedule also changes the learning rate, and a message should name the
+    # cause.
+    return sorted(requested_names, key=lambda name: name not in _SCHEDULE_SETTINGS)

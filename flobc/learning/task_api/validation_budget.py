@@ -96,19 +96,24 @@ def choose_sample(examples: Examples, count: int, seed: int = 0) -> Indices:
         count: The size of the sample, before missing classes are added.
         seed: Decides which examples of a class are taken.
     """
-    is_single = examples.has_single_labels() if isinstance(examples, DatasetExamples) else examples.labels[0].size == 1
-    labels = examples.labels.ravel() if is_single else np.zeros(len(examples))
+    has_single_labels = (
+        examples.has_single_labels() if isinstance(examples, DatasetExamples) else examples.labels[0].size == 1
+    )
+    labels = examples.labels.ravel() if has_single_labels else np.zeros(len(examples))
 
     # Sort by label, cut into ``count`` equal parts, and take the middle of each.
-    shuffled = np.random.RandomState(seed % 2**32).permutation(len(labels))  # a file may be sorted by site or by time
-    by_label = shuffled[np.argsort(labels[shuffled], kind="stable")]
+    shuffled_rows = np.random.RandomState(seed % 2**32).permutation(
+        len(labels)
+    )  # a file may be sorted by site or by time
+    rows_by_label = shuffled_rows[np.argsort(labels[shuffled_rows], kind="stable")]
     middles = (2 * np.arange(count) + 1) * len(labels) // (2 * count)
-    rows = by_label[middles]
+    rows = rows_by_label[middles]
 
+    # Add one example of each class that the sample lacks.
     are_classes = labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all()
     if are_classes:
-        classes, firsts = np.unique(labels[shuffled], return_index=True)
+        classes, first_positions = np.unique(labels[shuffled_rows], return_index=True)
         is_missing = ~np.isin(classes, labels[rows])
-        added = shuffled[np.sort(firsts[is_missing])[:count]]
-        rows = np.concatenate([rows, added])
+        added_rows = shuffled_rows[np.sort(first_positions[is_missing])[:count]]
+        rows = np.concatenate([rows, added_rows])
     return np.sort(rows)
