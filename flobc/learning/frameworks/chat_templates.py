@@ -53,30 +53,30 @@ def encode_chats(tokenizer: Any, chats: Sequence[Chat], max_length: int) -> Enco
     """
     encoded = [_encode_chat(tokenizer, chat) for chat in chats]
     # No model predicts the first token.
-    kept = [index for index, (_, is_answer) in enumerate(encoded) if is_answer[1:max_length].any()]
-    if not kept:
+    kept_indices = [index for index, (_, is_answer) in enumerate(encoded) if is_answer[1:max_length].any()]
+    if not kept_indices:
         raise DataError(f"No chat has an answer within its first {max_length} tokens; raise max_length.")
 
-    longest = max(len(encoded[index][0]) for index in kept)
-    shape = (len(kept), min(max_length, longest))
+    most_tokens = max(len(encoded[index][0]) for index in kept_indices)
+    shape = (len(kept_indices), min(max_length, most_tokens))
     inputs = np.full(shape, tokenizer.pad_token_id or 0, np.int32)
     mask = np.zeros(shape, np.int8)
     labels = np.full(shape, IGNORED, np.int64)
-    for row, index in enumerate(kept):
+    for row, index in enumerate(kept_indices):
         tokens, is_answer = (each[:max_length] for each in encoded[index])
         inputs[row, : len(tokens)] = tokens
         mask[row, : len(tokens)] = 1
         labels[row, : len(tokens)] = np.where(is_answer, tokens, IGNORED)
 
     warnings = []
-    cut = sum(len(tokens) > max_length for tokens, _ in encoded)
-    lost = len(chats) - len(kept)
-    if cut or lost:
+    num_cut = sum(len(tokens) > max_length for tokens, _ in encoded)
+    num_left_out = len(chats) - len(kept_indices)
+    if num_cut or num_left_out:
         warnings.append(
-            f"{cut} of {len(chats)} chats are cut after {max_length} tokens, and {lost} are left out because no answer "
-            "remains; raise max_length (`flobc docs chats`)."
+            f"{num_cut} of {len(chats)} chats are cut after {max_length} tokens, and {num_left_out} are left out "
+            "because no answer remains; raise max_length (`flobc docs chats`)."
         )
-    return EncodedChats(Examples({"input_ids": inputs, "attention_mask": mask}, labels), kept, warnings)
+    return EncodedChats(Examples({"input_ids": inputs, "attention_mask": mask}, labels), kept_indices, warnings)
 
 
 def encode_question(tokenizer: Any, chat: Chat) -> list[int]:
@@ -98,22 +98,24 @@ def _encode_chat(tokenizer: Any, chat: Chat) -> tuple[npt.NDArray[Any], npt.NDAr
     if "offset_mapping" not in encoded:
         raise UsageError(f"{tokenizer.name_or_path} has no fast tokenizer, which chats need; choose another model.")
 
-    starts, stops = np.array(encoded["offset_mapping"]).reshape(-1, 2).T
-    is_answer = np.zeros(len(starts), bool)
+    token_starts, token_stops = np.array(encoded["offset_mapping"]).reshape(-1, 2).T
+    is_answer = np.zeros(len(token_starts), bool)
     stop = 0
     for index in chat.answers:
         start, stop = _find_answer(tokenizer, chat, index, text, stop)
-        is_answer |= (stops > start) & (starts < stop)
+        is_answer |= (token_stops > start) & (token_starts < stop)
     return np.array(encoded["input_ids"], np.int32), is_answer
 
 
 def _find_answer(tokenizer: Any, chat: Chat, index: int, text: str, after: int) -> tuple[int, int]:
     """Return where the message ``index`` starts and stops in the chat's ``text``, behind the position ``after``."""
     prompt = _render(tokenizer, chat, chat.messages[:index], is_prompt=True)
-    answered = text if index == len(chat.messages) - 1 else _render(tokenizer, chat, chat.messages[: index + 1])
+    text_through_answer = (
+        text if index == len(chat.messages) - 1 else _render(tokenizer, chat, chat.messages[: index + 1])
+    )
     start = max(after, len(os.path.commonprefix([prompt, text])))  # noqa: RUF071 - texts, not paths
-    if text.startswith(answered) and text.startswith(prompt):
-        return start, len(answered)
+    if text.startswith(text_through_answer) and text.startswith(prompt):
+        return start, len(text_through_answer)
 
     # The template has written this answer differently in the whole chat, so search for its text.
     question, answer = ((each.get("content") or "").strip() for each in chat.messages[index - 1 : index + 1])
@@ -122,25 +124,26 @@ def _find_answer(tokenizer: Any, chat: Chat, index: int, text: str, after: int) 
         start = max(start, question_start + len(question))
     start = text.find(answer.rpartition("</think>")[2].strip(), start)  # such templates drop earlier reasoning
 
-    ends = []
+    # The answer reaches to the end of the next special token.
+    special_token_ends = []
     for token in tokenizer.added_tokens_decoder.values():
-        place = text.find(token.content, start) if token.special else -1
-        if place >= 0:
-            ends.append(place + len(token.content))
-    if start < 0 or not ends:
+        token_start = text.find(token.content, start) if token.special else -1
+        if token_start >= 0:
+            special_token_ends.append(token_start + len(token.content))
+    if start < 0 or not special_token_ends:
         raise DataError(
             f"The chat template of {tokenizer.name_or_path} rewrites answers, so they cannot be found; give each line "
             "a prompt and one completion."
         )
-    return start, min(ends)
+    return start, min(special_token_ends)
 
 
 def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *, is_prompt: bool = False) -> str:
     """Return these messages of a chat as the model reads them. A prompt ends where the model's answer begins."""
     if chat.is_plain:
         text = "".join(message["content"] for message in messages)
-        end: str = tokenizer.eos_token or ""
-        return text if is_prompt else text.removesuffix(end) + end
+        end_token: str = tokenizer.eos_token or ""
+        return text if is_prompt else text.removesuffix(end_token) + end_token
 
     if not tokenizer.chat_template:
         raise UsageError(
@@ -148,12 +151,14 @@ def _render(tokenizer: Any, chat: Chat, messages: Sequence[Mapping[str, Any]], *
             "Instruct, or give each line a prompt and a completion as plain texts."
         )
 
-    # These are not variables of the template: they would replace it, or change how it is applied.
-    reserved = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
-    refused = (chat.options.keys() & reserved) - {"tools", "documents"}
-    if refused:
+    # A chat's options may only be variables of the template. Options with these names would replace the template, or
+    # change how it is applied.
+    reserved_names = {*inspect.signature(tokenizer.apply_chat_template).parameters, *tokenizer.special_tokens_map}
+    refused_names = (chat.options.keys() & reserved_names) - {"tools", "documents"}
+    if refused_names:
         raise DataError(
-            f"A chat's chat_template_kwargs set {min(refused)}, which would override the model's template; remove it."
+            f"A chat's chat_template_kwargs set {min(refused_names)}, which would override the model's template; "
+            "remove it."
         )
 
     try:

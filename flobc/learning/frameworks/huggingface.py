@@ -43,7 +43,7 @@ FINE_TUNING = TrainSettings(
 """Usual settings for training all weights of a pretrained model."""
 ADAPTER_TUNING = replace(FINE_TUNING, learning_rate=1e-3, warmup_rounds=0)
 """Usual settings for an adapter. It starts at 0 and has few weights, so it needs a much higher learning rate."""
-_MODEL_CLASS = "AutoModelFor"
+_MODEL_CLASS_PREFIX = "AutoModelFor"
 
 
 def build_hugging_face_task(
@@ -88,18 +88,18 @@ def build_hugging_face_task(
     checkpoint = None if callable(model) else Checkpoint(str(model), kind, options)
 
     def build() -> nn.Module:
-        built, drawn = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
+        base_model, random_tensors = checkpoint.load_model() if checkpoint else (model(), [])  # type: ignore[operator]
 
-        config = getattr(built, "config", None)
-        classifies = not hasattr(built, "generate")  # only a classifier needs to find the padding in a batch
-        if classifies and config is not None and getattr(config, "pad_token_id", 0) is None:
-            end = config.eos_token_id
-            config.pad_token_id = end[0] if isinstance(end, list) else end
+        config = getattr(base_model, "config", None)
+        is_classifier = not hasattr(base_model, "generate")  # only a classifier needs to find the padding in a batch
+        if is_classifier and config is not None and getattr(config, "pad_token_id", 0) is None:
+            end_token_id = config.eos_token_id
+            config.pad_token_id = end_token_id[0] if isinstance(end_token_id, list) else end_token_id
 
-        return built if adapter is None else add_adapter(built, adapter, drawn)
+        return base_model if adapter is None else add_adapter(base_model, adapter, random_tensors)
 
-    chosen = settings or (FINE_TUNING if adapter is None else ADAPTER_TUNING)
-    return TorchTask(name, build, load, chosen, loss="model", metrics=metrics, tokenizer=tokenizer)
+    default_settings = settings or (FINE_TUNING if adapter is None else ADAPTER_TUNING)
+    return TorchTask(name, build, load, default_settings, loss="model", metrics=metrics, tokenizer=tokenizer)
 
 
 class Checkpoint:
@@ -116,7 +116,7 @@ class Checkpoint:
         self._kind = kind
         # timm models ignore the length of id2label, and would keep their old head.
         self._options = {"num_labels": len(options["id2label"]), **options} if "id2label" in options else options
-        self._is_first = True
+        self._is_first_load = True
 
     def load_model(self) -> tuple[nn.Module, list[str]]:
         """Return the model, and the names of the tensors that the checkpoint lacks.
@@ -130,24 +130,25 @@ class Checkpoint:
             raise UsageError(f"The folder {self._name} holds an adapter, so it cannot be a base model; name its base.")
 
         with own_randomness(0):
-            model, drawn = load_checkpoint(find_model_class(self._kind), self._name, **self._options)
+            model, random_tensors = load_checkpoint(find_model_class(self._kind), self._name, **self._options)
 
-        if self._is_first:
-            self._is_first = False
-            self._warn(model, drawn)
-            # The hub may get a new commit while this process runs.
+        if self._is_first_load:
+            self._is_first_load = False
+            self._warn(model, random_tensors)
+            # Pin the revision for later loads, because the hub may get a new commit while this process runs.
             self._options = {**self._options, "revision": _find_revision(self._name, self._options)}
         setattr(model.config, REVISION, self._options["revision"])
-        return model, drawn
+        return model, random_tensors
 
-    def _warn(self, model: Any, drawn: Sequence[str]) -> None:
-        if 2 * len(drawn) > len(model.state_dict()):
+    def _warn(self, model: Any, random_tensors: Sequence[str]) -> None:
+        """Warn if the checkpoint lacks most of the model's tensors, or if 16-bit weights would run on a CPU."""
+        if 2 * len(random_tensors) > len(model.state_dict()):
             logger.warning(
                 "%s has no weights for %d of the %d tensors of this model, such as %s, so they start at random.",
                 self._name,
-                len(drawn),
+                len(random_tensors),
                 len(model.state_dict()),
-                drawn[0],
+                random_tensors[0],
             )
         if model.dtype.itemsize == 2 and "dtype" not in self._options and not torch.cuda.is_available():
             logger.warning(
@@ -173,17 +174,20 @@ def find_model_class(kind: str) -> Any:
         UsageError: transformers has no class of this ``kind``.
     """
     transformers = import_library("transformers")
-    name = _MODEL_CLASS + kind
+    name = _MODEL_CLASS_PREFIX + kind
     if not hasattr(transformers, name):
-        kinds = [each.removeprefix(_MODEL_CLASS) for each in dir(transformers) if each.startswith(_MODEL_CLASS)]
+        kinds = [
+            each.removeprefix(_MODEL_CLASS_PREFIX) for each in dir(transformers) if each.startswith(_MODEL_CLASS_PREFIX)
+        ]
         raise UsageError(f"transformers has no {name}{suggest(kind, kinds)} Use one of {', '.join(kinds)}.")
     return getattr(transformers, name)
 
 
 def add_adapter(base: nn.Module, adapter: Any, drawn: Sequence[str]) -> nn.Module:
-    """Return a model with a peft adapter, which holds everything that the base's checkpoint cannot give.
+    """Return the pretrained model with a peft adapter.
 
-    These are the layers with ``drawn`` tensors, and those with running statistics. They are trained in full.
+    Some layers cannot be restored from the checkpoint: those with tensors that it lacks, and those with running
+    statistics. They become part of the adapter, and are trained in full.
 
     Args:
         base: The pretrained model. peft changes it in place.
@@ -191,36 +195,42 @@ def add_adapter(base: nn.Module, adapter: Any, drawn: Sequence[str]) -> nn.Modul
         drawn: The names of the tensors that the checkpoint lacks, from ``Checkpoint.load_model``.
     """
     adapter = copy.deepcopy(adapter)
-    own = list_own_layers(base, drawn) if hasattr(adapter, "modules_to_save") else []
-    if own:
-        adapter.modules_to_save = list(dict.fromkeys([*(adapter.modules_to_save or ()), *own]))
+    fully_trained_layers = list_own_layers(base, drawn) if hasattr(adapter, "modules_to_save") else []
+    if fully_trained_layers:
+        adapter.modules_to_save = list(dict.fromkeys([*(adapter.modules_to_save or ()), *fully_trained_layers]))
 
-    originals = [parameter for name, parameter in base.named_parameters() if name in drawn]
+    random_parameters = [parameter for name, parameter in base.named_parameters() if name in drawn]
     revision = getattr(getattr(base, "config", None), REVISION, None)
     with quietly():
-        adapted: nn.Module = import_library("peft").get_peft_model(base, adapter, revision=revision)
+        peft_model: nn.Module = import_library("peft").get_peft_model(base, adapter, revision=revision)
 
     # peft trains a copy of these layers, and keeps the unused original as a frozen tensor. Random values would make its
     # digest depend on the machine.
-    replaced = {id(each) for name, each in adapted.named_parameters() if ".original_module." in name}
+    unused_original_ids = {id(tensor) for name, tensor in peft_model.named_parameters() if ".original_module." in name}
     with torch.no_grad():
-        for parameter in originals:
-            if id(parameter) in replaced:
+        for parameter in random_parameters:
+            if id(parameter) in unused_original_ids:
                 parameter.zero_()
-    return adapted
+    return peft_model
 
 
 def list_own_layers(base: nn.Module, drawn: Sequence[str]) -> list[str]:
-    """Return the names of the outermost layers that have running statistics or ``drawn`` tensors."""
+    """Return the names of the outermost layers that an adapter must save, because the checkpoint cannot give them.
+
+    These layers have running statistics, or tensors in ``drawn``, which were drawn at random because the checkpoint
+    lacks them.
+    """
     layers: list[str] = []
     for name, layer in base.named_modules():
         if not name or any(name.startswith(f"{outer}.") for outer in layers):
             continue
 
         is_drawn = {key: f"{name}.{key}" in drawn for key, _ in layer.named_parameters()}
-        has_drawn = any(value for key, value in is_drawn.items() if "." not in key)
-        is_new = bool(is_drawn) and all(is_drawn.values()) and not isinstance(layer, nn.ModuleList | nn.ModuleDict)
-        if has_drawn or is_new or getattr(layer, "track_running_stats", False):
+        has_drawn_own_parameter = any(value for key, value in is_drawn.items() if "." not in key)
+        is_entirely_new = (
+            bool(is_drawn) and all(is_drawn.values()) and not isinstance(layer, nn.ModuleList | nn.ModuleDict)
+        )
+        if has_drawn_own_parameter or is_entirely_new or getattr(layer, "track_running_stats", False):
             layers.append(name)
     return layers
 
@@ -261,8 +271,8 @@ def tokenize(
     return _tokenize_texts(tokenizer, texts, labels, max_length)
 
 
-def _tokenize_chats(tokenizer: Any, given: Sequence[Any], max_length: int) -> Examples:
-    chats = [parse_chat(each if isinstance(each, Mapping) else {"messages": each}, "A chat") for each in given]
+def _tokenize_chats(tokenizer: Any, raw_chats: Sequence[Any], max_length: int) -> Examples:
+    chats = [parse_chat(chat if isinstance(chat, Mapping) else {"messages": chat}, "A chat") for chat in raw_chats]
     encoded = encode_chats(tokenizer, chats, max_length)
     for warning in encoded.warnings:
         logger.warning("%s", warning)
@@ -270,20 +280,25 @@ def _tokenize_chats(tokenizer: Any, given: Sequence[Any], max_length: int) -> Ex
 
 
 def _tokenize_texts(tokenizer: Any, texts: Sequence[str], labels: Sequence[Any] | None, max_length: int) -> Examples:
+    """Return plain texts as examples, as :func:`tokenize` describes."""
     if tokenizer.pad_token is None:
         tokenizer.pad_token = tokenizer.eos_token
     rows = tokenizer(list(texts), truncation=True, max_length=max_length)["input_ids"]
 
     # A text that fills its row was cut if it also fills a longer one.
-    full = [text for text, row in zip(texts, rows, strict=True) if len(row) == max_length]
-    longer = tokenizer(full, truncation=True, max_length=max_length + 1)["input_ids"] if full else []
-    cut = sum(len(each) > max_length for each in longer)
-    if cut:
-        logger.warning("%d of %d texts are cut after %d tokens; raise max_length.", cut, len(rows), max_length)
+    full_length_texts = [text for text, row in zip(texts, rows, strict=True) if len(row) == max_length]
+    longer_rows = (
+        tokenizer(full_length_texts, truncation=True, max_length=max_length + 1)["input_ids"]
+        if full_length_texts
+        else []
+    )
+    num_cut = sum(len(each) > max_length for each in longer_rows)
+    if num_cut:
+        logger.warning("%d of %d texts are cut after %d tokens; raise max_length.", num_cut, len(rows), max_length)
 
-    end = tokenizer.eos_token_id if labels is None else None
-    if end is not None:  # a text that is cut has not ended
-        rows = [row if row[-1:] == [end] else [*row, end][:max_length] for row in rows]
+    end_token_id = tokenizer.eos_token_id if labels is None else None
+    if end_token_id is not None:  # a text that is cut has not ended
+        rows = [row if row[-1:] == [end_token_id] else [*row, end_token_id][:max_length] for row in rows]
 
     with quietly():
         encoded = tokenizer.pad(
@@ -291,5 +306,5 @@ def _tokenize_texts(tokenizer: Any, texts: Sequence[str], labels: Sequence[Any] 
         )
     tokens = np.array(encoded["input_ids"])
     mask = np.array(encoded["attention_mask"])
-    wanted = np.where(mask == 1, tokens, IGNORED) if labels is None else np.asarray(labels)
-    return Examples({"input_ids": tokens, "attention_mask": mask}, wanted)
+    targets = np.where(mask == 1, tokens, IGNORED) if labels is None else np.asarray(labels)
+    return Examples({"input_ids": tokens, "attention_mask": mask}, targets)

@@ -27,7 +27,7 @@ from flobc.protocol.genesis import ModelSpec, place_tensors
 
 WEIGHTS = re.compile(r"(adapter_model|(base/)?model(-\d+-of-\d+)?)\.safetensors")
 """The names of the files from which libraries load tensors."""
-_ADAPTER = "adapter_model.safetensors"
+_ADAPTER_FILE = "adapter_model.safetensors"
 _LOADABLE = re.compile(
     r"(?is).*\.(safetensors|bin|pth?|ckpt|pkl|npz|h5|msgpack|gguf|onnx|tflite|jinja)|(.*/)?(additional_)?chat_template.*"
 )
@@ -36,7 +36,7 @@ _TENSOR_FIELDS = ("dtype", "shape", "data_offsets")
 _PIECE_BYTES = 1 << 20
 _WRAPPERS = {"base_layer", "default", "modules_to_save", "original_module", "timm_model"}
 """Parts that peft and transformers add to names in memory, and leave out in files."""
-_REPLACED = ".original_module."
+_UNUSED_ORIGINAL = ".original_module."
 """Marks the unused original of a layer of which peft trains a copy."""
 _DTYPES = {
     "BOOL": "bool",
@@ -80,36 +80,40 @@ def compare_tensors(folder: Path, spec: ModelSpec, vector: Vector) -> TensorRepo
     _require_no_other_files(folder, spec)
 
     index = _TensorIndex(spec, vector)
-    may_rename = any(folder.glob("*config.json"))  # only libraries do
-    found: dict[str, set[str]] = defaultdict(set)  # the chain's tensors in each file
-    by_value = []
-    checked = 0
+    may_rename = any(folder.glob("*config.json"))  # only a library's own format has other names
+    matches_by_file: dict[str, set[str]] = defaultdict(set)  # names of chain tensors
+    matched_by_value = []
+    num_checked = 0
+    # Each tensor in the files must equal the chain's tensor of that name, or any of them if the name is unknown.
     for file, name, digest in _read_digests(folder):
-        named = index.find_named(name, file)
-        equal = index.by_digest[digest]
-        matches = named & equal if named else equal
+        same_name = index.find_named(name, file)
+        same_values = index.by_digest[digest]
+        matches = same_name & same_values if same_name else same_values
         if not matches:
             raise DataError(f"the tensor {name!r} in {file} is not that of the chain's model")
 
-        if not named:
-            by_value.append(name)
-        if named or may_rename:
-            found[file] |= matches
-        checked += 1
+        if not same_name:
+            matched_by_value.append(name)
+        if same_name or may_rename:
+            matches_by_file[file] |= matches
+        num_checked += 1
 
-    anywhere: set[str] = set().union(*found.values())
+    # Each tensor of the vector must be in the files, and an adapter's tensor in the adapter's file.
+    matched_names: set[str] = set().union(*matches_by_file.values())
     for tensor, _, _ in place_tensors(spec.tensors):
         is_of_adapter = "default" in tensor.name.split(".") and (folder / ADAPTER_CONFIG).exists()
-        if tensor.name not in (found[_ADAPTER] if is_of_adapter else anywhere):
+        if tensor.name not in (matches_by_file[_ADAPTER_FILE] if is_of_adapter else matched_names):
             raise DataError(f"the trained tensor {tensor.name!r} is missing in the files")
 
-    has_base = any(names for file, names in found.items() if file.startswith("model"))
-    if (folder / "config.json").exists() and not has_base:  # transformers would take the folder for the base
+    has_pretrained_base = any(names for file, names in matches_by_file.items() if file.startswith("model"))
+    if (folder / "config.json").exists() and not has_pretrained_base:  # transformers would take the folder for the base
         raise DataError("the file 'config.json' has no certified weights of a base model beside it")
 
-    used = (tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _REPLACED not in tensor.name)
-    absent = tuple(name for name in used if name not in anywhere and not name.startswith(DIGEST_PREFIXES))
-    return TensorReport(checked, tuple(sorted(by_value)), absent)
+    needed_names = (
+        tensor.name for tensor in spec.tensors if tensor.name != ENCODING and _UNUSED_ORIGINAL not in tensor.name
+    )
+    absent = tuple(name for name in needed_names if name not in matched_names and not name.startswith(DIGEST_PREFIXES))
+    return TensorReport(num_checked, tuple(sorted(matched_by_value)), absent)
 
 
 def has_plain_header(path: Path) -> bool:
@@ -125,22 +129,30 @@ def has_plain_header(path: Path) -> bool:
 
 
 def _require_no_other_files(folder: Path, spec: ModelSpec) -> None:
-    certified = list_model_files(spec)
-    has_adapter = any("default" in tensor.name.split(".") for tensor in spec.tensors) or ADAPTER_CONFIG in certified
+    """Raise DataError if a library could load weights or a chat template that the chain does not certify.
+
+    It could do so from a further file, or because a configuration or an index points to other files.
+    """
+    certified_files = list_model_files(spec)
+    has_adapter = (
+        any("default" in tensor.name.split(".") for tensor in spec.tensors) or ADAPTER_CONFIG in certified_files
+    )
     for name in sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()):
         is_compared = WEIGHTS.fullmatch(name) and (has_adapter or name.startswith("model"))
-        if _LOADABLE.fullmatch(name) and not (is_compared or name in certified or name.startswith((".", "study/"))):
+        if _LOADABLE.fullmatch(name) and not (
+            is_compared or name in certified_files or name.startswith((".", "study/"))
+        ):
             raise DataError(f"the chain's model has no file {name!r}")
 
-    for place in (folder, folder / "base"):
-        if _read_field(place / "config.json", "transformers_weights"):
+    for model_folder in (folder, folder / "base"):
+        if _read_field(model_folder / "config.json", "transformers_weights"):
             raise DataError("the file 'config.json' names weights of its own")
 
-        shards = {path.name for path in place.glob("model-*") if WEIGHTS.fullmatch(path.name)}
-        named = _read_field(place / "model.safetensors.index.json", "weight_map") or {}
-        if not isinstance(named, dict) or set(map(str, named.values())) != shards:
+        shards = {path.name for path in model_folder.glob("model-*") if WEIGHTS.fullmatch(path.name)}
+        weight_map = _read_field(model_folder / "model.safetensors.index.json", "weight_map") or {}
+        if not isinstance(weight_map, dict) or set(map(str, weight_map.values())) != shards:
             raise DataError("the file 'model.safetensors.index.json' does not name exactly the model's files")
-        if shards and (place / "model.safetensors").exists():
+        if shards and (model_folder / "model.safetensors").exists():
             raise DataError(f"the file 'model.safetensors' would be loaded in place of {min(shards)!r}")
 
 
@@ -172,7 +184,7 @@ class _TensorIndex:
         names = self._by_name[_strip_wrappers(name)]
         if name in names:
             return {name}
-        return {each for each in names if file != _ADAPTER or _REPLACED not in each}
+        return {each for each in names if file != _ADAPTER_FILE or _UNUSED_ORIGINAL not in each}
 
 
 def _strip_wrappers(name: str) -> str:
@@ -194,20 +206,20 @@ def _read_digests(folder: Path) -> Iterator[tuple[str, str, bytes]]:
     for file in sorted(filter(WEIGHTS.fullmatch, files)):
         # The library validates the header, but it returns only whole tensors, and none of bfloat16 without torch.
         try:
-            with safe_open(folder / file, "np") as opened:
-                names = sorted(opened.keys())
+            with safe_open(folder / file, "np") as tensor_file:
+                names = sorted(tensor_file.keys())
         except SafetensorError as error:
             raise DataError(f"{file} is damaged ({error})") from error
 
         with (folder / file).open("rb") as stream:
             header = json.loads(stream.read(int.from_bytes(stream.read(8), "little")))
-            begin = stream.tell()
+            data_start = stream.tell()
             for name in names:
-                tensor = header[name]
-                dtype = _DTYPES.get(tensor["dtype"], tensor["dtype"])
-                shape = (*tensor["shape"], 2) if dtype == "complex64" else tuple(tensor["shape"])
+                header_entry = header[name]
+                dtype = _DTYPES.get(header_entry["dtype"], header_entry["dtype"])
+                shape = (*header_entry["shape"], 2) if dtype == "complex64" else tuple(header_entry["shape"])
 
-                start, stop = tensor["data_offsets"]
-                stream.seek(begin + start)
-                pieces = (stream.read(min(_PIECE_BYTES, stop - at)) for at in range(start, stop, _PIECE_BYTES))
+                start, stop = header_entry["data_offsets"]
+                stream.seek(data_start + start)
+                pieces = (stream.read(min(_PIECE_BYTES, stop - offset)) for offset in range(start, stop, _PIECE_BYTES))
                 yield file, name, compute_tensor_digest(dtype, shape, pieces)

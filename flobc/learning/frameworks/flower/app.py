@@ -58,7 +58,7 @@ NodeConfig = dict[str, Any]
 
 logger = logging.getLogger(__name__)
 
-_START = inspect.signature(Strategy.start)
+_START_SIGNATURE = inspect.signature(Strategy.start)
 _MAX_RETRIES = 10
 
 
@@ -82,21 +82,23 @@ class FlowerApp:
         # flwr raises ValueError, FileNotFoundError and exceptions of the library click
         try:
             project = get_project_config(folder)
-            known = get_fused_config_from_dir(folder, {})
+            default_config = get_fused_config_from_dir(folder, {})
         except Exception as error:
             raise UsageError(f"The folder {folder} holds no Flower app that can run: {error}") from error
-        self._run_config = _override_config(folder, known, overrides)
+        self._run_config = _override_config(folder, default_config, overrides)
 
         components = project["tool"]["flwr"]["app"]["components"]
         self.name: str = project["project"]["name"]
         self._client = load_app(components["clientapp"], UsageError, folder)
         self._server = load_app(components["serverapp"], UsageError, folder)
-        self._has_warned = False
+        self._has_warned_of_state = False
 
         modules = find_modules(folder)
-        self._at_server = ModuleGlobals(modules)
-        self._at_clients = ModuleGlobals(modules)
-        self._at_asked = ModuleGlobals(modules)  # for clients that the ServerApp calls before its first training
+        self._server_globals = ModuleGlobals(modules)
+        self._client_globals = ModuleGlobals(modules)
+        self._early_client_globals = ModuleGlobals(
+            modules
+        )  # for clients that the ServerApp calls before its first training
 
     def start_server(self, partitions: int = 0) -> ServerPlan:
         """Run the ServerApp until it wants to train, and return its plan.
@@ -117,27 +119,36 @@ class FlowerApp:
         return self._start_server(partitions)
 
     def _start_server(self, partitions: int) -> ServerPlan:
-        own_starts: list[Mapping[str, Any]] = []
-        clients = partitions or NODES
+        """Run the ServerApp once, and stop it at its first attempt to train. Return the plan for its kind of server.
 
-        def catch_strategy(*arguments: Any, **named: Any) -> NoReturn:
-            given = _START.bind(*arguments, **named).arguments
-            raise TrainingReached(lambda: StrategyPlan(self._at_server, given, clients))
+        A ServerApp can begin to train in three ways: with ``Strategy.start``, with a classic strategy, or by sending
+        messages itself. Each is intercepted by a function that raises ``TrainingReached``.
+        """
+        custom_start_calls: list[Mapping[str, Any]] = []
+        num_clients = partitions or NODES
+
+        def catch_strategy(*arguments: Any, **keywords: Any) -> NoReturn:
+            start_arguments = _START_SIGNATURE.bind(*arguments, **keywords).arguments
+            raise TrainingReached(lambda: StrategyPlan(self._server_globals, start_arguments, num_clients))
 
         def catch_classic(*, server: Any = None, strategy: Any = None, **_: Any) -> NoReturn:
             chosen_strategy = strategy or getattr(server, "strategy", None) or ClassicFedAvg()
-            raise TrainingReached(lambda: ClassicPlan(self._at_server, chosen_strategy, self._get_parameters, clients))
+            raise TrainingReached(
+                lambda: ClassicPlan(self._server_globals, chosen_strategy, self._get_parameters, num_clients)
+            )
 
-        def catch_message(first: Sequence[Message]) -> NoReturn:
-            if own_starts:
-                raise TrainingReached(lambda: OwnStartPlan(self._at_server, own_starts[-1], first, clients))
-            raise TrainingReached(lambda: MessagePlan(self._at_server, first, clients))
+        def catch_message(first_messages: Sequence[Message]) -> NoReturn:
+            if custom_start_calls:
+                raise TrainingReached(
+                    lambda: OwnStartPlan(self._server_globals, custom_start_calls[-1], first_messages, num_clients)
+                )
+            raise TrainingReached(lambda: MessagePlan(self._server_globals, first_messages, num_clients))
 
         context = Context(RUN, SERVER_NODE, {}, RecordDict(), dict(self._run_config))
-        grid = AnsweringGrid(clients, partial(self._call, self._at_asked), catch_message)
+        grid = AnsweringGrid(num_clients, partial(self._call, self._early_client_globals), catch_message)
         with (
-            self._at_server.used(),
-            _recording_own_starts(own_starts),
+            self._server_globals.used(),
+            _recording_own_starts(custom_start_calls),
             _replaced(Strategy, "start", catch_strategy),
             _replaced(server_module, "start_grid", catch_classic),
         ):
@@ -166,10 +177,10 @@ class FlowerApp:
             UsageError: The app returns no model, or several.
         """
         context = self._build_context(node, state)
-        reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
+        reply = self._send(self._client_globals, instructions.build(arrays), instructions.kind, context)
 
-        if context.state and not self._has_warned:
-            self._has_warned = True
+        if context.state and not self._has_warned_of_state:
+            self._has_warned_of_state = True
             logger.warning(
                 "The ClientApp of %s keeps %s in context.state. Each trainer keeps its state, but validators score "
                 "updates with an empty one. If they reject good updates for that reason, use --scoring none.",
@@ -182,8 +193,8 @@ class FlowerApp:
             raise UsageError(f"The ClientApp of {self.name} returned {len(records)} groups of arrays, not one model.")
 
         new_state = encode_records({context.node_id: context.state}) if context.state else b""
-        trained = {name: array.numpy() for name, array in records[0].items()}
-        return trained, _read_reply(reply), new_state
+        trained_arrays = {name: array.numpy() for name, array in records[0].items()}
+        return trained_arrays, _read_reply(reply), new_state
 
     def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes) -> Metrics | None:
         """Return the metrics of the ClientApp's evaluation, or None if it has none. Its new state is dropped."""
@@ -196,7 +207,7 @@ class FlowerApp:
         """Return the ClientApp's whole reply to an evaluation, or None if it does not evaluate."""
         context = self._build_context(node, state)
         try:
-            reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
+            reply = self._send(self._client_globals, instructions.build(arrays), instructions.kind, context)
         except ValueError as error:
             if str(error).startswith(f"No {EVALUATE} function registered"):
                 return None
@@ -206,8 +217,11 @@ class FlowerApp:
         return None if status.get("code") == Code.EVALUATE_NOT_IMPLEMENTED.value else reply
 
     def _get_parameters(self) -> Parameters:
-        asked = classic.getparametersins_to_recorddict(GetParametersIns({}))
-        reply = self._call(self._at_asked, asked, "get_parameters", {"partition-id": 0, "num-partitions": 1})
+        """Return the first model from a classic client, for a strategy that has none. Raise UsageError if it fails."""
+        request = classic.getparametersins_to_recorddict(GetParametersIns({}))
+        reply = self._call(
+            self._early_client_globals, request, "get_parameters", {"partition-id": 0, "num-partitions": 1}
+        )
         response = classic.recorddict_to_getparametersres(reply, keep_input=True)
         if response.status.code is not Code.OK:
             raise UsageError(
@@ -235,8 +249,8 @@ class FlowerApp:
         return reply.content
 
 
-def _override_config(folder: Path, known: Mapping[str, Any], overrides: str) -> dict[str, Any]:
-    """Return the ``known`` configuration of the app in a folder, with the user's changes."""
+def _override_config(folder: Path, default_config: Mapping[str, Any], overrides: str) -> dict[str, Any]:
+    """Return the default configuration of the app in ``folder``, with the user's changes."""
     try:
         changes = parse_config_args([overrides])
     except Exception as error:  # flwr raises ValueError and exceptions of the library click
@@ -246,9 +260,9 @@ def _override_config(folder: Path, known: Mapping[str, Any], overrides: str) -> 
         ) from error
 
     for name in changes:
-        if name not in known:
-            raise UsageError(f"The app in {folder} has no configuration {name!r}{suggest(name, known)}")
-    return {**known, **changes}
+        if name not in default_config:
+            raise UsageError(f"The app in {folder} has no configuration {name!r}{suggest(name, default_config)}")
+    return {**default_config, **changes}
 
 
 def _read_reply(content: RecordDict) -> Metrics:
@@ -259,21 +273,21 @@ def _read_reply(content: RecordDict) -> Metrics:
 
 @contextmanager
 def _recording_own_starts(calls: list[Mapping[str, Any]]) -> Iterator[None]:
-    """Context manager: add to ``calls`` the arguments of each ``start`` that is the own method of an app's strategy."""
+    """Context manager: append to ``calls`` the arguments of each call of an overridden ``Strategy.start``."""
 
     def record(start: Callable[..., Any]) -> Callable[..., Any]:
         signature = inspect.signature(start)
 
-        def replacement(*arguments: Any, **named: Any) -> Any:
-            calls.append(signature.bind(*arguments, **named).arguments)
-            return start(*arguments, **named)
+        def replacement(*arguments: Any, **keywords: Any) -> Any:
+            calls.append(signature.bind(*arguments, **keywords).arguments)
+            return start(*arguments, **keywords)
 
         return replacement
 
     with ExitStack() as stack:
-        for kind in _list_subclasses(Strategy):
-            if "start" in vars(kind):
-                stack.enter_context(_replaced(kind, "start", record(kind.start)))
+        for strategy_class in _list_subclasses(Strategy):
+            if "start" in vars(strategy_class):
+                stack.enter_context(_replaced(strategy_class, "start", record(strategy_class.start)))
         yield
 
 
@@ -284,9 +298,9 @@ def _list_subclasses(kind: Any) -> set[Any]:
 @contextmanager
 def _replaced(holder: Any, name: str, value: Any) -> Iterator[None]:
     """Context manager: replace an attribute of flwr."""
-    before = getattr(holder, name)
+    original = getattr(holder, name)
     setattr(holder, name, value)
     try:
         yield
     finally:
-        setattr(holder, name, before)
+        setattr(holder, name, original)

@@ -38,14 +38,14 @@ class MetricNames:
         if self.loss:
             return self.loss if self.loss in metrics else None
 
-        usual = _find_first(metrics, _LOSSES)
-        others = _list_matching(metrics, r"\w*loss")
-        if usual is None and len(others) > 1:
+        usual_name = _find_first(metrics, _LOSSES)
+        candidate_names = _list_matching(metrics, r"\w*loss")
+        if usual_name is None and len(candidate_names) > 1:
             raise UsageError(
-                f"Validators score updates by one loss, but the app returns {', '.join(others)}; choose one, as in "
-                f'--task "flower:PATH loss-metric={others[0]}".'
+                f"Validators score updates by one loss, but the app returns {', '.join(candidate_names)}; "
+                f'choose one, as in --task "flower:PATH loss-metric={candidate_names[0]}".'
             )
-        return usual or next(iter(others), None)
+        return usual_name or next(iter(candidate_names), None)
 
     def is_guessed(self, loss: str) -> bool:
         """Return whether a result of :meth:`find_loss` is neither the user's name nor a usual one."""
@@ -65,21 +65,21 @@ class MetricNames:
         Raises:
             UsageError: The accuracy that the user has named is missing, or several metrics could be the loss.
         """
-        loss = self.find_loss(metrics)
-        accuracy = self.find_accuracy(metrics)
-        if self.accuracy and accuracy is None:
+        loss_name = self.find_loss(metrics)
+        accuracy_name = self.find_accuracy(metrics)
+        if self.accuracy and accuracy_name is None:
             raise UsageError(
                 f"The app's evaluation has no metric {self.accuracy!r}; give accuracy-metric one of: "
                 f"{', '.join(metrics)}."
             )
 
-        renamed = {"loss": float("nan") if loss is None else metrics[loss]}
-        if accuracy is not None:
-            renamed["accuracy"] = metrics[accuracy]
+        renamed = {"loss": float("nan") if loss_name is None else metrics[loss_name]}
+        if accuracy_name is not None:
+            renamed["accuracy"] = metrics[accuracy_name]
 
-        taken = (loss, accuracy, _find_count(metrics))
+        special_names = (loss_name, accuracy_name, _find_count(metrics))
         for name, value in metrics.items():
-            if name not in taken:
+            if name not in special_names:
                 renamed[f"app_{name}" if name in _RESERVED else name] = value
         return renamed
 

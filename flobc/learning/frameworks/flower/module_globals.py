@@ -26,13 +26,13 @@ class ModuleGlobals:
     @contextmanager
     def used(self) -> Iterator[None]:
         """Context manager: let the modules use these values, and restore the former ones afterwards."""
-        outside = self._read()
+        previous_values = self._read()
         self._write(self._values)
         try:
             yield
         finally:
             self._values = self._read()
-            self._write(outside)
+            self._write(previous_values)
 
     def _read(self) -> list[dict[str, Any]]:
         return [dict(vars(module)) for module in self._modules]
@@ -48,12 +48,12 @@ class ModuleGlobals:
 def find_modules(folder: Path) -> list[ModuleType]:
     """Return the loaded modules that Python found in ``folder``, and the modules inside them."""
     real_path = os.path.realpath(folder)
-    names = {
+    top_level_names = {
         name
         for name, module in sys.modules.items()
         if "." not in name and name != "__main__" and _find_folder(module) == real_path
     }
-    return [module for name, module in sys.modules.items() if name.partition(".")[0] in names]
+    return [module for name, module in sys.modules.items() if name.partition(".")[0] in top_level_names]
 
 
 def _find_folder(module: ModuleType) -> str | None:

@@ -46,11 +46,11 @@ NODES = 1_000
 """Number of clients that a ServerApp sees before the number of trainers is known, to get its first model."""
 _PATIENCE_S = 5
 """A ServerApp that asks for its clients again and again for this long waits for more of them."""
-_FEW_QUESTIONS = 4
-_PLACES = 12
+_MAX_HARMLESS_QUERIES = 4
+_DECIMAL_PLACES = 12
 """The chain's hyperparameters have this many decimal places."""
-_NEEDS = ("min_available_nodes", "min_train_nodes", "min_evaluate_nodes")
-_CLASSIC_NEEDS = ("min_available_clients", "min_fit_clients", "min_evaluate_clients")
+_MINIMUM_ATTRIBUTES = ("min_available_nodes", "min_train_nodes", "min_evaluate_nodes")
+_CLASSIC_MINIMUM_ATTRIBUTES = ("min_available_clients", "min_fit_clients", "min_evaluate_clients")
 
 
 def get_node_id(partition: int) -> int:
@@ -68,8 +68,11 @@ def _count_needed(strategy: Any, needs: Sequence[str]) -> int:
     return max(int(getattr(each, need, 0)) for each in _list_wrapped(strategy) for need in needs)
 
 
-def _find_own(strategy: Any, *names: str) -> str | None:
-    """Return the name of a strategy in which one of these methods or callbacks is the app's own code."""
+def _find_custom_strategy(strategy: Any, *names: str) -> str | None:
+    """Return the class name of a strategy in which one of these methods or callbacks is the app's own code.
+
+    The strategies that ``strategy`` wraps are searched too. Return None if all of this code is Flower's.
+    """
     for each in _list_wrapped(strategy):
         functions = (getattr(each, name, None) for name in names)
         if any(function and not getattr(function, "__module__", "").startswith("flwr.") for function in functions):
@@ -94,24 +97,27 @@ class Instructions:
         return RecordDict({self.arrays_name: record, **copy.deepcopy(dict(self.others))})
 
 
-def _split(message: Message) -> Instructions:
+def _read_instructions(message: Message) -> Instructions:
     """Return the instructions in a message. They are copied, because strategies use the same record in each round."""
     content = message.content
     kind = message.metadata.message_type
-    names = list(content.array_records)
+    array_record_names = list(content.array_records)
 
-    if not names:
+    if not array_record_names:
         raise UsageError(
             "The ServerApp wants its clients to train, but sends them no model. FLoBC does not support secure "
             "aggregation, because validators score each update; use a strategy that sends the model, such as FedAvg."
         )
-    if len(names) > 1:
+    if len(array_record_names) > 1:
         raise UsageError(
-            f"The ServerApp sends {len(names)} groups of arrays to its clients ({', '.join(names)}), but a chain holds "
-            "one model; use a strategy that sends only the model, such as FedAvg."
+            f"The ServerApp sends {len(array_record_names)} groups of arrays to its clients "
+            f"({', '.join(array_record_names)}), but a chain holds one model; "
+            "use a strategy that sends only the model, such as FedAvg."
         )
 
-    return Instructions(kind, names[0], copy.deepcopy({**content.config_records, **content.metric_records}))
+    return Instructions(
+        kind, array_record_names[0], copy.deepcopy({**content.config_records, **content.metric_records})
+    )
 
 
 def _find_optimizer(strategy: Any, library: ModuleType, method: str) -> dict[str, str | float]:
@@ -121,17 +127,23 @@ def _find_optimizer(strategy: Any, library: ModuleType, method: str) -> dict[str
     """
     aggregate = getattr(type(strategy), method)
     if aggregate is getattr(library.FedAvgM, method):
-        rule = "momentum"
-        numbers = {"server_learning_rate": strategy.server_learning_rate, "server_momentum": strategy.server_momentum}
+        optimizer_spec = "momentum"
+        hyperparameters = {
+            "server_learning_rate": strategy.server_learning_rate,
+            "server_momentum": strategy.server_momentum,
+        }
     elif aggregate in (getattr(library.FedAdam, method), getattr(library.FedYogi, method)):
         name = "adam" if aggregate is getattr(library.FedAdam, method) else "yogi"
-        beta2 = round(float(strategy.beta_2), _PLACES)
-        tau = round(float(strategy.tau), _PLACES)
-        rule = f"{name}:formula=flower,beta2={beta2},tau={tau}"
-        numbers = {"server_learning_rate": strategy.eta, "server_momentum": strategy.beta_1}
+        beta2 = round(float(strategy.beta_2), _DECIMAL_PLACES)
+        tau = round(float(strategy.tau), _DECIMAL_PLACES)
+        optimizer_spec = f"{name}:formula=flower,beta2={beta2},tau={tau}"
+        hyperparameters = {"server_learning_rate": strategy.eta, "server_momentum": strategy.beta_1}
     else:
         return {}
-    return {"server_optimizer": rule, **{name: round(float(value), _PLACES) for name, value in numbers.items()}}
+    return {
+        "server_optimizer": optimizer_spec,
+        **{name: round(float(value), _DECIMAL_PLACES) for name, value in hyperparameters.items()},
+    }
 
 
 class ServerPlan:
@@ -179,13 +191,13 @@ class ServerPlan:
             DataError: The replies of a round are damaged.
         """
         while self.listener and len(self._feedback) < len(feedback):
-            number = len(self._feedback) + 1
-            results = feedback[number - 1]
-            self.select_evaluations(number)
-            if results:
-                with self._variables.used(), own_randomness(number):
-                    self._aggregate(number, _decode_replies(results))
-            self._feedback.append(results)
+            round_number = len(self._feedback) + 1
+            encoded_replies = feedback[round_number - 1]
+            self.select_evaluations(round_number)
+            if encoded_replies:
+                with self._variables.used(), own_randomness(round_number):
+                    self._aggregate(round_number, _decode_replies(encoded_replies))
+            self._feedback.append(encoded_replies)
 
     def _aggregate(self, number: int, replies: Replies) -> None:
         """Give the strategy the results of a round's evaluation."""
@@ -193,7 +205,8 @@ class ServerPlan:
     def get_training(self, number: int, partition: int) -> Instructions:
         """Return a client's instructions for training in round ``number``, counted from 1.
 
-        The chain draws the trainers. One that the strategy does not select gets those of the first selected one.
+        The chain draws the trainers, so the strategy may not have selected this client. It then gets the
+        instructions of the first selected client.
         """
         return _choose(self._get_round(number), partition)
 
@@ -202,6 +215,10 @@ class ServerPlan:
         return len(self._get_round(1))
 
     def _get_round(self, number: int) -> dict[int, Instructions]:
+        """Return the instructions for training in round ``number``, by the ids of the selected clients.
+
+        The strategy is asked once for each round, in order. Raise UsageError if it selects no client.
+        """
         while len(self._rounds) < number:
             selected = self._ask(TRAIN, len(self._rounds) + 1)
             if not selected:
@@ -239,21 +256,23 @@ class ServerPlan:
         return None
 
     def _ask(self, kind: str, number: int) -> dict[int, Instructions]:
-        """Call ``_configure`` with random numbers of its own, and return the instructions by the clients' ids.
+        """Ask the strategy for the messages of a round, and return their instructions by the clients' ids.
 
-        Every process gets the same answer then, and the training that needs it first draws the same numbers as later.
+        The default generators are seeded with the round's number meanwhile. So every process gets the same answer, and
+        the strategy uses up no random numbers of the training that happens to ask first.
         """
         with self._variables.used(), own_randomness(number):
             return self._read(self._configure(kind, number))
 
     def _read(self, messages: Iterable[Message]) -> dict[int, Instructions]:
+        """Return the instructions in these messages by the clients' ids. Warn once if the messages' models differ."""
         instructions = {}
         first_model = None
         for message in messages:
-            own = _split(message)
-            instructions[message.metadata.dst_node_id] = own
+            client_instructions = _read_instructions(message)
+            instructions[message.metadata.dst_node_id] = client_instructions
 
-            model = [array.data for array in message.content[own.arrays_name].values()]
+            model = [array.data for array in message.content[client_instructions.arrays_name].values()]
             first_model = first_model or model
             if model != first_model and not self._has_warned:
                 self._has_warned = True
@@ -286,24 +305,25 @@ class StrategyPlan(ServerPlan):
         self.optimizer = _find_optimizer(self._strategy, strategies, "aggregate_train")
         if not self.optimizer and type(self._strategy).aggregate_train is not FedAvg.aggregate_train:
             self.replaced = type(self._strategy).__name__
-        self.listener = _find_own(self._strategy, "aggregate_evaluate", "evaluate_metrics_aggr_fn")
-        self.needed = _count_needed(self._strategy, _NEEDS)
+        self.listener = _find_custom_strategy(self._strategy, "aggregate_evaluate", "evaluate_metrics_aggr_fn")
+        self.needed = _count_needed(self._strategy, _MINIMUM_ATTRIBUTES)
         self.weighted_by = getattr(_list_wrapped(self._strategy)[-1], "weighted_by_key", "")
 
         self._evaluate_fn = arguments.get("evaluate_fn")
         self.evaluates_centrally = self._evaluate_fn is not None
 
-        given = {kind: arguments.get(f"{kind}_config") for kind in (TRAIN, EVALUATE)}
-        configs = {kind: ConfigRecord() if config is None else config for kind, config in given.items()}
+        config_arguments = {kind: arguments.get(f"{kind}_config") for kind in (TRAIN, EVALUATE)}
+        configs = {kind: ConfigRecord() if config is None else config for kind, config in config_arguments.items()}
         self._app_configs = configs
         self._has_reported_change = False
-        # Several plans may get the same records. But a listener may change them to steer the next round.
+        # Copy the configurations, because several plans may get the same records. Only a listener needs the originals:
+        # the app's code may change them to steer the next round.
         self._configs = configs if self.listener else copy.deepcopy(configs)
 
     def _aggregate(self, number: int, replies: Replies) -> None:
-        asked = self.select_evaluations(number)
+        instructions = self.select_evaluations(number)
         messages = [
-            Message(content, reply_to=Message(RecordDict(), node, asked[node].kind))
+            Message(content, reply_to=Message(RecordDict(), node, instructions[node].kind))
             for node, content in replies.items()
         ]
         self._strategy.aggregate_evaluate(number, messages)
@@ -313,16 +333,19 @@ class StrategyPlan(ServerPlan):
         return configure(number, self.record, self._configs[kind], _SilentGrid(max(self.clients, self.needed)))
 
     def _evaluate(self, number: int, record: ArrayRecord) -> Metrics | None:
-        before = copy.deepcopy(self._app_configs)
+        """Return the metrics of the app's ``evaluate_fn``, or None. Undo its changes of the clients' configuration."""
+        configs_before = copy.deepcopy(self._app_configs)
         evaluation = None if self._evaluate_fn is None else self._evaluate_fn(number, record)
 
         # Flower would use a changed configuration. Here it would arrive late, and only in this process.
         for kind, config in self._app_configs.items():
-            changed = sorted(name for name in {*config, *before[kind]} if config.get(name) != before[kind].get(name))
-            if changed:
+            changed_names = sorted(
+                name for name in {*config, *configs_before[kind]} if config.get(name) != configs_before[kind].get(name)
+            )
+            if changed_names:
                 config.clear()
-                config.update(before[kind])
-                self._report_change(changed)
+                config.update(configs_before[kind])
+                self._report_change(changed_names)
         return None if evaluation is None else read_metrics([evaluation])
 
     def _report_change(self, names: Sequence[str]) -> None:
@@ -342,11 +365,11 @@ class OwnStartPlan(StrategyPlan):
         self, variables: ModuleGlobals, arguments: Mapping[str, Any], first: Sequence[Message], clients: int
     ) -> None:
         content = first[0].content
-        available = {
-            "initial_arrays": content[_split(first[0]).arrays_name],
+        recovered_arguments = {
+            "initial_arrays": content[_read_instructions(first[0]).arrays_name],
             "train_config": next(iter(content.config_records.values()), None),
         }
-        super().__init__(variables, {**arguments, **available}, clients)
+        super().__init__(variables, {**arguments, **recovered_arguments}, clients)
         self.own_loop = f"the method start of {type(self._strategy).__name__}"
         self.listener = None  # it is unknown when and how this loop evaluates
         self._rounds.append(self._read(first))
@@ -363,29 +386,32 @@ class ClassicPlan(ServerPlan):
         if not self.optimizer and type(strategy).aggregate_fit is not ClassicFedAvg.aggregate_fit:
             self.replaced = type(strategy).__name__
 
-        self.listener = _find_own(strategy, "aggregate_evaluate")
-        # Most apps have a callback that only averages metrics. It can steer nothing if Flower configures the training.
-        if _find_own(strategy, "configure_fit", "on_fit_config_fn"):
-            self.listener = self.listener or _find_own(strategy, "evaluate_metrics_aggregation_fn")
-        self.evaluates_centrally = bool(_find_own(strategy, "evaluate", "evaluate_fn"))
+        self.listener = _find_custom_strategy(strategy, "aggregate_evaluate")
+        # In most apps, evaluate_metrics_aggregation_fn only averages metrics. It can steer the training only if the
+        # app's own code also configures the rounds.
+        if _find_custom_strategy(strategy, "configure_fit", "on_fit_config_fn"):
+            self.listener = self.listener or _find_custom_strategy(strategy, "evaluate_metrics_aggregation_fn")
+        self.evaluates_centrally = bool(_find_custom_strategy(strategy, "evaluate", "evaluate_fn"))
 
-        self.needed = _count_needed(strategy, _CLASSIC_NEEDS)
+        self.needed = _count_needed(strategy, _CLASSIC_MINIMUM_ATTRIBUTES)
         self._manager = _Clients(max(clients, self.needed))
         self._parameters = strategy.initialize_parameters(self._manager) or get_parameters()
         super().__init__(variables, classic.parameters_to_arrayrecord(self._parameters, keep_input=True), clients)
 
     def _configure(self, kind: str, number: int) -> Iterable[Message]:
         if kind == TRAIN:
-            asked = self._strategy.configure_fit(number, self._parameters, self._manager)
+            selections = self._strategy.configure_fit(number, self._parameters, self._manager)
             convert = classic.fitins_to_recorddict
         else:
-            asked = self._strategy.configure_evaluate(number, self._parameters, self._manager)
+            selections = self._strategy.configure_evaluate(number, self._parameters, self._manager)
             convert = classic.evaluateins_to_recorddict
-        return (Message(convert(wanted, keep_input=True), client.node_id, kind) for client, wanted in asked)
+        return (
+            Message(convert(instructions, keep_input=True), client.node_id, kind) for client, instructions in selections
+        )
 
     def _build_evaluation(self, partition: int) -> Instructions:
         content = classic.evaluateins_to_recorddict(EvaluateIns(self._parameters, {}), keep_input=True)
-        return _split(Message(content, get_node_id(partition), EVALUATE))
+        return _read_instructions(Message(content, get_node_id(partition), EVALUATE))
 
     def _aggregate(self, number: int, replies: Replies) -> None:
         clients = self._manager.all()
@@ -404,7 +430,7 @@ class MessagePlan(ServerPlan):
     own_loop = "the ServerApp's own loop"
 
     def __init__(self, variables: ModuleGlobals, first: Sequence[Message], clients: int) -> None:
-        super().__init__(variables, first[0].content[_split(first[0]).arrays_name], clients)
+        super().__init__(variables, first[0].content[_read_instructions(first[0]).arrays_name], clients)
         self._first = first
 
     def _configure(self, kind: str, number: int) -> Iterable[Message]:
@@ -446,7 +472,7 @@ class _SilentGrid(serverapp.Grid):
 
     def __init__(self, nodes: int) -> None:
         self._nodes = nodes
-        self._asked_s: list[float] = []
+        self._query_times_s: list[float] = []
 
     def set_run(self, run: Run) -> None:
         pass
@@ -461,8 +487,11 @@ class _SilentGrid(serverapp.Grid):
         return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
 
     def get_node_ids(self) -> Iterable[int]:
-        self._asked_s.append(time.monotonic())
-        if len(self._asked_s) > _FEW_QUESTIONS and self._asked_s[-1] - self._asked_s[0] > _PATIENCE_S:
+        self._query_times_s.append(time.monotonic())
+        if (
+            len(self._query_times_s) > _MAX_HARMLESS_QUERIES
+            and self._query_times_s[-1] - self._query_times_s[0] > _PATIENCE_S
+        ):
             raise _build_waiting_error(self._nodes)
         return [get_node_id(partition) for partition in range(self._nodes)]
 
@@ -494,21 +523,24 @@ class AnsweringGrid(_SilentGrid):
         self._replies: dict[str, Message] = {}
 
     def push_messages(self, messages: Iterable[Message]) -> Iterable[str]:
-        """Let the clients answer, and return the names of their answers."""
-        self._asked_s.clear()
-        messages = list(messages)
-        training = [message for message in messages if message.metadata.message_type.startswith(TRAIN)]
-        if training:
-            self._end(training)
+        """Let the ClientApp answer each message, and return the ids of the replies.
 
-        names = []
+        If a message asks for training, ``end`` is called instead, which stops the ServerApp.
+        """
+        self._query_times_s.clear()
+        messages = list(messages)
+        training_messages = [message for message in messages if message.metadata.message_type.startswith(TRAIN)]
+        if training_messages:
+            self._end(training_messages)
+
+        reply_ids = []
         for message in messages:
-            node = {"partition-id": message.metadata.dst_node_id - get_node_id(0), "num-partitions": self._nodes}
-            content = self._call(message.content, message.metadata.message_type, node)
-            name = str(len(self._replies))
-            self._replies[name] = Message(content, reply_to=message)
-            names.append(name)
-        return names
+            node_config = {"partition-id": message.metadata.dst_node_id - get_node_id(0), "num-partitions": self._nodes}
+            content = self._call(message.content, message.metadata.message_type, node_config)
+            reply_id = str(len(self._replies))
+            self._replies[reply_id] = Message(content, reply_to=message)
+            reply_ids.append(reply_id)
+        return reply_ids
 
     def pull_messages(self, message_ids: Iterable[str]) -> Iterable[Message]:
         """Return the answers with these names."""

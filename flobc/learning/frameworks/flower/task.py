@@ -45,8 +45,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_METRICS = re.compile(r"""(?<!\S)(loss|accuracy)-metric=["']?([^\s"']+)["']?(?!\S)""")
-_PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
+_METRIC_OPTION = re.compile(r"""(?<!\S)(loss|accuracy)-metric=["']?([^\s"']+)["']?(?!\S)""")
+_PARTITIONS_OPTION = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
 _AT_CLIENT = 0
 _AT_SERVER = 1
 """Labels of the examples: whether the ClientApp evaluates the partition, or the ServerApp if it can."""
@@ -76,13 +76,13 @@ def build_flower_task(path: str, overrides: str) -> FlowerTask:
 
     from flobc.learning.frameworks.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
 
-    app_overrides = _METRICS.sub("", _PARTITIONS.sub("", overrides))
+    app_overrides = _METRIC_OPTION.sub("", _PARTITIONS_OPTION.sub("", overrides))
     with redirect_stdout(sys.stderr):  # an app may print while it is imported, and stdout is for results
         app = FlowerApp(folder, app_overrides)
 
-    partitions = _PARTITIONS.search(overrides)
-    names = MetricNames(**dict(_METRICS.findall(overrides)))
-    return FlowerTask(app, int(partitions[1]) if partitions else 0, names)
+    partitions_match = _PARTITIONS_OPTION.search(overrides)
+    metric_names = MetricNames(**dict(_METRIC_OPTION.findall(overrides)))
+    return FlowerTask(app, int(partitions_match[1]) if partitions_match else 0, metric_names)
 
 
 class FlowerTask:
@@ -110,7 +110,7 @@ class FlowerTask:
         self._partitions = partitions  # if they are not fixed, ``load_partitions`` sets them
         self._plans: dict[int, ServerPlan] = {}  # by the number of clients
         self._nodes: list[dict[str, Any]] = []
-        self._has_warned = False
+        self._has_warned_of_guess = False
 
     @property
     def _plan(self) -> ServerPlan:
@@ -119,7 +119,7 @@ class FlowerTask:
     def _get_plan(self, clients: int) -> ServerPlan:
         """Return the plan of a ServerApp that sees this many clients."""
         if clients not in self._plans:
-            with _calling(0):
+            with _calling_app(0):
                 if clients not in self._plans:  # another thread may have been first
                     self._plans[clients] = self._app.start_server(clients)
         return self._plans[clients]
@@ -159,29 +159,33 @@ class FlowerTask:
         if plan.own_loop:
             notes.append(f"{plan.own_loop} runs only until the first training; what it does between rounds is left out")
 
-        selected = plan.count_selected()
+        num_selected = plan.count_selected()
         if plan.needed > plan.clients:
             notes.append(f"the app's strategy needs {plan.needed} clients and sees as many, but {plan.clients} train")
-        elif self._partitions and selected < plan.clients:
+        elif self._partitions and num_selected < plan.clients:
             notes.append(
-                f"the app's strategy selects {selected} of {plan.clients} clients, and so does the preset flower "
+                f"the app's strategy selects {num_selected} of {plan.clients} clients, and so does the preset flower "
                 "unless --participation is given; the chain draws them, and one that the strategy has not selected "
                 "gets the configuration of the first selected one"
             )
         return notes
 
     def _describe_aggregation(self) -> Sequence[str]:
+        """Return a note on how the chain's aggregation relates to the app's strategy, or no note for plain FedAvg."""
         if self._plan.optimizer:
             options = " ".join(f"--{key.replace('_', '-')} {value}" for key, value in self._plan.optimizer.items())
             has_statistics = any(tensor.kind in _STATISTICS.values() for tensor in self._info.tensors)
-            apart = "; unlike Flower, the chain only averages running statistics" if has_statistics else ""
-            return (f"the app's strategy corresponds to {options}, which the preset flower uses unless changed{apart}",)
+            statistics_caveat = "; unlike Flower, the chain only averages running statistics" if has_statistics else ""
+            note = f"the app's strategy corresponds to {options}, which the preset flower uses unless changed"
+            return (note + statistics_caveat,)
 
         name = self._plan.replaced
         if name is None:
             return ()
-        lost = ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""
-        return (f"the chain's aggregation replaces that of the app's strategy {name}{lost}",)
+        privacy_caveat = (
+            ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""
+        )
+        return (f"the chain's aggregation replaces that of the app's strategy {name}{privacy_caveat}",)
 
     def model_info(self) -> ModelInfo:
         """Return the arrays that the ServerApp sends."""
@@ -189,7 +193,7 @@ class FlowerTask:
 
     def initial_vector(self, seed: int) -> Vector:
         """Return the first model of the ServerApp."""
-        with _calling(seed):
+        with _calling_app(seed):
             return self.pack(self._app.start_server(self._partitions).arrays)
 
     def load(self, source: DataSource) -> Splits:
@@ -205,16 +209,16 @@ class FlowerTask:
         partitions = self._fixed_partitions or partitions
         self._partitions = partitions
 
-        node: dict[str, npt.NDArray[Any]] = {
+        node_configs: dict[str, npt.NDArray[Any]] = {
             "partition-id": np.arange(partitions),
             "num-partitions": np.full(partitions, partitions),
         }
         if source.directory is not None:
-            node["data-path"] = np.full(partitions, str(source.directory))
+            node_configs["data-path"] = np.full(partitions, str(source.directory))
 
-        clients = Examples(node, np.full(partitions, _AT_CLIENT))
-        self._nodes = _list_nodes(clients)
-        return Splits(clients, clients, Examples(node, np.full(partitions, _AT_SERVER)))
+        client_examples = Examples(node_configs, np.full(partitions, _AT_CLIENT))
+        self._nodes = _list_nodes(client_examples)
+        return Splits(client_examples, client_examples, Examples(node_configs, np.full(partitions, _AT_SERVER)))
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Let the ClientApp train on its partition, with an empty ``context.state``."""
@@ -230,24 +234,27 @@ class FlowerTask:
         from flobc.learning.frameworks.flower import record_encoding, strategy_adapter  # noqa: PLC0415 - needs flwr
 
         arrays = self._unpack(vector)
-        nodes = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
+        node_configs = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
 
         replies = {}
-        with _calling(0):
-            selected = self._follow(self._partitions, feedback).select_evaluations(len(feedback) + 1)
-            for node_id in selected:
-                if node_id not in nodes:  # a strategy may see more clients than there are
+        with _calling_app(0):
+            instructions = self._follow(self._partitions, feedback).select_evaluations(len(feedback) + 1)
+            for node_id in instructions:
+                if node_id not in node_configs:  # a strategy may see more clients than there are
                     continue
-                state = _get_state(states, nodes[node_id])
-                reply = self._app.request_evaluation(arrays, selected[node_id], nodes[node_id], state)
+                state = _get_state(states, node_configs[node_id])
+                reply = self._app.request_evaluation(arrays, instructions[node_id], node_configs[node_id], state)
                 if reply is not None:
                     replies[node_id] = reply
         return record_encoding.encode_records(replies)
 
     def _follow(self, clients: int, feedback: Sequence[bytes]) -> ServerPlan:
-        """Return the plan of a ServerApp that received these results. One that has followed another run starts over."""
+        """Return the plan of a ServerApp whose strategy has received the evaluation results in ``feedback``.
+
+        If the cached plan has received other results, those of another run, the ServerApp is started again.
+        """
         if not self._get_plan(clients).can_follow(feedback):
-            with _calling(0):
+            with _calling_app(0):
                 self._plans[clients] = self._app.start_server(clients)
         self._plans[clients].follow(feedback)
         return self._plans[clients]
@@ -285,13 +292,13 @@ class FlowerTask:
             UsageError: The app returns other arrays than those of the first model.
         """
         (node,) = _list_nodes(examples)
-        with _calling(seed):
+        with _calling_app(seed):
             plan = self._follow(node["num-partitions"], feedback)
             instructions = plan.get_training(settings.round or 1, node["partition-id"])
             arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
 
-        count = round(metrics[plan.weighted_by]) if plan.weighted_by in metrics else count_examples(metrics)
-        return TrainResult(self.pack(arrays), count, find_training_loss(metrics)), state
+        num_examples = round(metrics[plan.weighted_by]) if plan.weighted_by in metrics else count_examples(metrics)
+        return TrainResult(self.pack(arrays), num_examples, find_training_loss(metrics)), state
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Let the app evaluate the model. Without accuracy among the app's metrics, the accuracy is NaN.
@@ -321,22 +328,24 @@ class FlowerTask:
         The app keeps its labels to itself. Only clients evaluate, because a server may store each model that it gets.
         """
         arrays = self._unpack(vector)
-        weights = [tensor.name for tensor in self._info.tensors if tensor.kind == "train" and len(tensor.shape) > 1]
-        if not weights:
+        matrix_names = [
+            tensor.name for tensor in self._info.tensors if tensor.kind == "train" and len(tensor.shape) > 1
+        ]
+        if not matrix_names:
             return []
-        biases = self._unpack(vector) | {name: np.zeros_like(arrays[name]) for name in weights}
+        biases_only = self._unpack(vector) | {name: np.zeros_like(arrays[name]) for name in matrix_names}
 
         try:
-            with _calling(0):
-                results = [self._evaluate_at_clients(each, _list_nodes(test)) for each in (arrays, biases)]
+            with _calling_app(0):
+                results = [self._evaluate_at_clients(model, _list_nodes(test)) for model in (arrays, biases_only)]
             if not all(results):
                 return []
-            (own, count), (constant, _) = map(self._average, results)
+            (model_metrics, num_examples), (constant_metrics, _) = map(self._average, results)
         except (DataError, UsageError) as error:
             logger.warning("The model of %s cannot be compared with a constant answer: %s", self.name, error)
             return []
 
-        evidence = _compare(own, constant, count)
+        evidence = _compare(model_metrics, constant_metrics, num_examples)
         if not evidence:
             return []
         return [f"{NO_SKILL}: {evidence}. Try more --rounds, and check the app's data and settings."]
@@ -344,28 +353,35 @@ class FlowerTask:
     def _evaluate(
         self, vector: Vector, examples: Examples, number: int = 1, states: Sequence[bytes] = ()
     ) -> tuple[dict[str, float], int]:
-        """Return the mean of each metric over all evaluations, weighted by their examples, and the examples' number."""
+        """Return the mean of each metric over all evaluations, weighted by their examples, and the number of examples.
+
+        For validation examples the clients evaluate, and for test examples the server does. If that side gives no
+        usable result, the other side evaluates. ``number`` is the round that the server is told, and ``states`` has
+        each client's encoded ``context.state``.
+        """
         arrays = self._unpack(vector)
         nodes = _list_nodes(examples)
-        with _calling(0):
+        with _calling_app(0):
             if examples.labels[0] == _AT_CLIENT:
-                parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, 1, needs_loss=True)
+                evaluations = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(
+                    arrays, 1, needs_loss=True
+                )
             else:
-                parts = self._evaluate_at_server(arrays, number, needs_loss=False)
-                parts = parts or self._evaluate_at_clients(arrays, nodes, states)
+                evaluations = self._evaluate_at_server(arrays, number, needs_loss=False)
+                evaluations = evaluations or self._evaluate_at_clients(arrays, nodes, states)
 
-        if not parts:
+        if not evaluations:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
                 f"return a metric named {self._names.loss or 'loss'} from a function with @app.evaluate() in the "
                 "ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
             )
 
-        loss = self._names.find_loss(parts[0])
-        if loss is not None and self._names.is_guessed(loss) and not self._has_warned:
-            self._has_warned = True
-            logger.warning("FLoBC takes the app's metric %s as its loss; loss-metric=NAME chooses another.", loss)
-        return self._average(parts)
+        loss_name = self._names.find_loss(evaluations[0])
+        if loss_name is not None and self._names.is_guessed(loss_name) and not self._has_warned_of_guess:
+            self._has_warned_of_guess = True
+            logger.warning("FLoBC takes the app's metric %s as its loss; loss-metric=NAME chooses another.", loss_name)
+        return self._average(evaluations)
 
     def _average(self, parts: Sequence[Metrics]) -> tuple[dict[str, float], int]:
         weights = [count_examples(part) for part in parts]
@@ -399,12 +415,14 @@ class FlowerTask:
         Raises:
             UsageError: Its arrays have other names or shapes than those of the first model.
         """
-        shapes = {tensor.name: tensor.shape for tensor in self._info.tensors}
+        expected_shapes = {tensor.name: tensor.shape for tensor in self._info.tensors}
         actual_shapes = {name: array.shape for name, array in arrays.items()}
-        if actual_shapes != shapes:
-            odd = next(iter({**shapes, **actual_shapes}.items() - shapes.items()), None) or next(iter(shapes.items()))
+        if actual_shapes != expected_shapes:
+            mismatch = next(iter({**expected_shapes, **actual_shapes}.items() - expected_shapes.items()), None) or next(
+                iter(expected_shapes.items())
+            )
             raise UsageError(
-                f"{self.name} returned another model than the ServerApp's first one (see the array {odd[0]!r}). A "
+                f"{self.name} returned another model than the ServerApp's first one (see the array {mismatch[0]!r}). A "
                 "chain averages models, so all of them need the same arrays with the same shapes."
             )
 
@@ -423,7 +441,7 @@ class FlowerTask:
 
 
 @contextmanager
-def _calling(seed: int) -> Iterator[None]:
+def _calling_app(seed: int) -> Iterator[None]:
     """Context manager: call the app with seeded random generators, one thread at a time.
 
     Its output goes to stderr, because stdout is for results.
@@ -432,17 +450,17 @@ def _calling(seed: int) -> Iterator[None]:
         yield
 
 
-def _compare(own: Metrics, constant: Metrics, count: int) -> str:
-    """Return why a model is no better than the constant answer on ``count`` examples, or an empty text."""
-    accuracy, baseline = (each.get("accuracy", np.nan) for each in (own, constant))
+def _compare(model_metrics: Metrics, constant_metrics: Metrics, num_examples: int) -> str:
+    """Return why a model is no better than the constant answer on ``num_examples`` examples, or an empty text."""
+    accuracy, baseline = (metrics.get("accuracy", np.nan) for metrics in (model_metrics, constant_metrics))
     if accuracy == baseline:
         return f"its accuracy is {accuracy:.4f} with and without its weights"
 
     # An overconfident model may have a high loss, and still be ahead by two standard errors.
-    standard_error = np.sqrt(max(0, baseline * (1 - baseline)) / count) if count > 1 else 0
+    standard_error = np.sqrt(max(0, baseline * (1 - baseline)) / num_examples) if num_examples > 1 else 0
     is_ahead = accuracy - baseline > 2 * standard_error
-    if not is_ahead and own["loss"] >= constant["loss"] - _CLEAR_LEAD * abs(constant["loss"]):
-        return f"its loss is {own['loss']:.4g}, and {constant['loss']:.4g} without its weights"
+    if not is_ahead and model_metrics["loss"] >= constant_metrics["loss"] - _CLEAR_LEAD * abs(constant_metrics["loss"]):
+        return f"its loss is {model_metrics['loss']:.4g}, and {constant_metrics['loss']:.4g} without its weights"
     return ""
 
 

@@ -38,17 +38,21 @@ class BatchCache:
             return self._entries[key][0]
 
     def put(self, key: Hashable, batches: Sequence[Batch], count: int) -> None:
-        """Store the batches if ``count`` such entries fit. A longer pass would evict each before its next use."""
-        size = _measure([(batch.inputs, unwrap_labels(batch.labels)) for batch in batches])
+        """Store the batches under ``key``, unless ``count`` entries of this size would not fit into the cache.
+
+        ``count`` is the number of entries in one pass over the data. If they do not all fit, each would be evicted
+        before its next use.
+        """
+        size_bytes = _measure([(batch.inputs, unwrap_labels(batch.labels)) for batch in batches])
         with self._lock:
-            if key in self._entries or size * count > self._limit_bytes:
+            if key in self._entries or size_bytes * count > self._limit_bytes:
                 return
 
-            self._entries[key] = (list(map(copy_batch, batches)), size)
-            self._held_bytes += size
+            self._entries[key] = (list(map(copy_batch, batches)), size_bytes)
+            self._held_bytes += size_bytes
             while self._held_bytes > self._limit_bytes:
-                _, (_, freed) = self._entries.popitem(last=False)
-                self._held_bytes -= freed
+                _, (_, freed_bytes) = self._entries.popitem(last=False)
+                self._held_bytes -= freed_bytes
 
 
 def copy_batch(batch: Batch) -> Batch:

@@ -32,7 +32,7 @@ Inputs = Any
 Inferer = Callable[[Any, nn.Module], Any]
 """A function that gets inputs and a module, and returns the outputs, such as MONAI's ``SlidingWindowInferer``."""
 
-_WIDER = {np.dtype(np.float64): np.float32, np.dtype(np.uint16): np.int32, np.dtype(np.uint32): np.int64}
+_DTYPE_REPLACEMENTS = {np.dtype(np.float64): np.float32, np.dtype(np.uint16): np.int32, np.dtype(np.uint32): np.int64}
 """Replacements for dtypes that torch or most models cannot use."""
 
 EVALUATION_BATCH = 256
@@ -104,7 +104,11 @@ class Batch:
                 yield Batch(self.inputs[part], labels[part])
 
     def feed(self, module: nn.Module, feeds_labels: bool) -> Any:
-        """Return the module's output for these inputs, on the device of the labels. Its last layer may be elsewhere."""
+        """Return the module's output for these inputs. With ``feeds_labels``, the module also gets the labels.
+
+        The output is moved to the device of the labels, because the module's last layer may be on another one. For a
+        graph, only the outputs of the nodes in ``mask`` are returned.
+        """
         labels = self.labels if isinstance(self.labels, Tensor) else list_tensors(self.labels.value)[0]
         outputs = _move_outputs(self._call(module, feeds_labels), labels.device)
 
@@ -124,12 +128,16 @@ class Batch:
         return self.all_labels.to(self.labels)
 
     def _call(self, module: nn.Module, feeds_labels: bool) -> Any:
-        more = {"labels": self.get_own_labels()} if feeds_labels else {}
+        label_kwargs = {"labels": self.get_own_labels()} if feeds_labels else {}
         if self.inferer is not None:
-            return self.inferer(self.inputs, module, **more)
+            return self.inferer(self.inputs, module, **label_kwargs)
         if type(self.inputs) not in (dict, list, tuple) or _takes_container(module, self.inputs):
-            return module(self.inputs, **more)
-        return module(**self.inputs, **more) if isinstance(self.inputs, dict) else module(*self.inputs, **more)
+            return module(self.inputs, **label_kwargs)
+        return (
+            module(**self.inputs, **label_kwargs)
+            if isinstance(self.inputs, dict)
+            else module(*self.inputs, **label_kwargs)
+        )
 
 
 def _move_outputs(outputs: Any, device: torch.device) -> Any:
@@ -254,13 +262,13 @@ def _load_labels(examples: Examples, device: torch.device) -> Tensor:
 
 def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> Tensor:
     """Return the array as a tensor. The tensor shares the array's memory if possible."""
-    ready = array.astype(_WIDER.get(array.dtype, array.dtype), copy=False)
-    if not ready.dtype.isnative:
-        ready = ready.astype(ready.dtype.newbyteorder("="))
-    if not ready.flags.writeable or any(stride < 0 for stride in ready.strides):
-        ready = np.array(ready)
+    compatible_array = array.astype(_DTYPE_REPLACEMENTS.get(array.dtype, array.dtype), copy=False)
+    if not compatible_array.dtype.isnative:
+        compatible_array = compatible_array.astype(compatible_array.dtype.newbyteorder("="))
+    if not compatible_array.flags.writeable or any(stride < 0 for stride in compatible_array.strides):
+        compatible_array = np.array(compatible_array)
 
-    tensor = torch.from_numpy(ready).to(device)
+    tensor = torch.from_numpy(compatible_array).to(device)
     return tensor.to(dtype) if tensor.is_floating_point() else tensor
 
 
@@ -270,8 +278,8 @@ def split_for_evaluation(batch: Batch | LazyBatch, parameters: int, training_bat
     The outputs of GPT-2 for 256 texts of 128 tokens would take 6.6 GB. So large models, models with many answers per
     example, and large examples get batches of ``training_batch`` examples.
     """
-    answers = math.prod(require_tensor(batch.labels).shape[1:])
-    is_large = parameters * answers >= LARGE_MODEL or batch.example_size >= _LARGE_EXAMPLE
+    answers_per_example = math.prod(require_tensor(batch.labels).shape[1:])
+    is_large = parameters * answers_per_example >= LARGE_MODEL or batch.example_size >= _LARGE_EXAMPLE
     return batch.split(min(training_batch, EVALUATION_BATCH) if is_large else EVALUATION_BATCH)
 
 
@@ -285,9 +293,9 @@ def split_for_statistics(batch: BatchSource, size: int = EVALUATION_BATCH) -> It
         return batch.split(len(batch))
 
     order = torch.randperm(len(batch), generator=build_generator(0))
-    # Only pairs can leave a single example, which BatchNorm cannot normalise.
-    parts = len(batch) // 2 if size == 2 else math.ceil(len(batch) / size)
-    return batch.select_each(order.tensor_split(parts))
+    # BatchNorm cannot normalise a single example. Only a size of 2 could leave one, so round down in that case.
+    num_batches = len(batch) // 2 if size == 2 else math.ceil(len(batch) / size)
+    return batch.select_each(order.tensor_split(num_batches))
 
 
 def group_by_length(batches: Iterable[Batch], window: int) -> Iterator[Batch]:
@@ -300,14 +308,14 @@ def group_by_length(batches: Iterable[Batch], window: int) -> Iterator[Batch]:
         batches: Batches whose inputs have an ``attention_mask`` of shape (B, tokens).
         window: How many consecutive batches exchange their texts.
     """
-    remaining = iter(batches)
-    while group := list(itertools.islice(remaining, window)):
-        named: list[Any] = [batch.inputs for batch in group]
-        inputs = {name: torch.cat([each[name] for each in named]) for name in named[0]}
+    remaining_batches = iter(batches)
+    while group := list(itertools.islice(remaining_batches, window)):
+        group_inputs: list[Any] = [batch.inputs for batch in group]
+        inputs = {name: torch.cat([batch_inputs[name] for batch_inputs in group_inputs]) for name in group_inputs[0]}
         joined = Batch(inputs, torch.cat([require_tensor(batch.labels) for batch in group]))
 
-        by_length = inputs["attention_mask"].sum(1).argsort(stable=True)
-        parts = torch.split(by_length, [len(batch) for batch in group])
+        order_by_length = inputs["attention_mask"].sum(1).argsort(stable=True)
+        parts = torch.split(order_by_length, [len(batch) for batch in group])
         yield from map(joined.select, sorted(parts, key=lambda part: int(part.min())))
 
 
@@ -327,14 +335,14 @@ def iterate_orders(
     count: int, settings: TrainSettings, generator: torch.Generator
 ) -> Iterator[tuple[Tensor, list[int]]]:
     """Yield the order of the examples and the lengths of the batches, once for each pass over the examples."""
-    whole = _split_pass(count, settings.batch_size)
+    full_pass_lengths = _split_pass(count, settings.batch_size)
     steps_left = settings.steps  # one of these two is None
     passes_left = settings.epochs
     while steps_left != 0 and passes_left != 0:
         order = torch.randperm(count, generator=generator)
-        lengths = whole
-        if steps_left is not None and steps_left < len(whole):
-            lengths = whole[:steps_left]
+        lengths = full_pass_lengths
+        if steps_left is not None and steps_left < len(full_pass_lengths):
+            lengths = full_pass_lengths[:steps_left]
             order = order[: sum(lengths)]
 
         if steps_left is not None:

@@ -32,7 +32,7 @@ class ConstantComparison:
         self._has_unclear_flags = has_unclear_flags
         self._objective = objective
         self._sums = torch.zeros((), dtype=torch.float64)
-        self._is_bounded = objective.answers == "flags" and not has_unclear_flags
+        self._looks_like_probabilities = objective.answers == "flags" and not has_unclear_flags
         self._nan_answers = 0
         self.kind: Kind | None = None
 
@@ -47,7 +47,7 @@ class ConstantComparison:
     def _add_predictions(self, rows: Predictions) -> None:
         self.kind = rows.kind
         self._nan_answers += int(rows.scores.isnan().any(1).sum())
-        self._is_bounded &= bool(((rows.scores >= 0) & (rows.scores <= 1)).all())
+        self._looks_like_probabilities &= bool(((rows.scores >= 0) & (rows.scores <= 1)).all())
         self._sums = self._sums + (_sum_squares(rows) if rows.kind == "numbers" else count_classes(rows))
 
     def _add_losses(self, outputs: Any, labels: Labels) -> None:
@@ -82,7 +82,7 @@ class ConstantComparison:
             return []
 
         advice = WHAT_TO_TRY
-        if self._is_bounded:
+        if self._looks_like_probabilities:
             advice = f"Its outputs are read as logits, but all lie between 0 and 1, as probabilities do. {advice}"
         return [f"{NO_SKILL}: {evidence}. {advice}"]
 
@@ -125,6 +125,11 @@ def _sum_squares(rows: Predictions) -> Tensor:
 
 
 def _compare_numbers(sums: Tensor) -> str:
+    """Return why predicted numbers are no better than always answering the mean, or an empty text if they are.
+
+    ``sums`` has the shape (4, K): for each target the number of labels, their sum, the sum of their squares, and the
+    sum of squared errors.
+    """
     counts, totals, squares, errors = sums
     error = float(errors.sum() / counts.sum())
     variance = float((squares - totals**2 / counts).nansum() / counts.sum())
@@ -135,31 +140,42 @@ def _compare_numbers(sums: Tensor) -> str:
 
 
 def _compare_classes(counts: Tensor) -> str:
-    """Test whether Cohen's kappa is above 0, the value of every constant answer.
+    """Return why predicted classes are no better than a constant answer, or an empty text if they are better.
 
-    The accuracy would not do: a model that finds a rare class is useful even with a lower one than the constant answer.
-    The variance of kappa without agreement is that of Fleiss, Cohen and Everitt 1969.
+    ``counts`` is the result of ``count_classes``. The test is whether Cohen's kappa is clearly above 0, the value of
+    every constant answer. The accuracy would not do: a model that finds a rare class is useful even if its accuracy is
+    below that of the constant answer. The variance of kappa without agreement is that of Fleiss, Cohen and Everitt
+    1969.
     """
-    right, found, wanted = counts  # (K, C) each
-    sizes = wanted.sum(1)
-    if sizes.max() > 1 and wanted.amax(1).equal(sizes):
+    num_correct, num_predicted, num_labelled = counts  # (K, C) each
+    sizes = num_labelled.sum(1)
+    if sizes.max() > 1 and num_labelled.amax(1).equal(sizes):
         return "all examples have the same label"
 
-    answered = found / sizes.clamp(min=1)[:, None]
-    labelled = wanted / sizes.clamp(min=1)[:, None]
-    chance = (answered * labelled).sum(1)
-    variance = float(sizes @ (chance + chance**2 - (answered * labelled * (answered + labelled)).sum(1)))
-    lead = float(right.sum() - sizes @ chance)
-    if right.sum() == sizes.sum() or lead > _STANDARD_ERRORS * math.sqrt(max(variance, 1e-6)):
+    predicted_share = num_predicted / sizes.clamp(min=1)[:, None]
+    label_share = num_labelled / sizes.clamp(min=1)[:, None]
+    chance_agreement = (predicted_share * label_share).sum(1)
+    variance = float(
+        sizes
+        @ (
+            chance_agreement
+            + chance_agreement**2
+            - (predicted_share * label_share * (predicted_share + label_share)).sum(1)
+        )
+    )
+    lead = float(num_correct.sum() - sizes @ chance_agreement)
+    if num_correct.sum() == sizes.sum() or lead > _STANDARD_ERRORS * math.sqrt(max(variance, 1e-6)):
         return ""
 
-    accuracy = float(right.sum() / sizes.sum())
-    constant = float(wanted.amax(1).sum() / sizes.sum())
-    return f"its accuracy of {accuracy:.4f} can be chance, and the most frequent label gives {constant:.4f}"
+    accuracy = float(num_correct.sum() / sizes.sum())
+    constant_accuracy = float(num_labelled.amax(1).sum() / sizes.sum())
+    return f"its accuracy of {accuracy:.4f} can be chance, and the most frequent label gives {constant_accuracy:.4f}"
 
 
 def _compare_losses(sums: Tensor) -> str:
-    own, constant, relabelled = sums.tolist()
-    reads_labels = own != relabelled  # an autoencoder gives no answers that could be constant
-    is_as_good = constant <= own or math.isclose(constant, own, rel_tol=1e-6)  # the mean of equal outputs is rounded
+    model_loss, constant_loss, relabelled_loss = sums.tolist()
+    reads_labels = model_loss != relabelled_loss  # an autoencoder gives no answers that could be constant
+    is_as_good = constant_loss <= model_loss or math.isclose(
+        constant_loss, model_loss, rel_tol=1e-6
+    )  # the mean of equal outputs is rounded
     return "its mean output has no higher loss than its own outputs" if reads_labels and is_as_good else ""

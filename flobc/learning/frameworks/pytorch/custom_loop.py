@@ -26,15 +26,17 @@ def validate_loop(module: nn.Module, train_model: TrainModel | None) -> None:
         UsageError: It is a ``LightningModule`` without a ``train_model``, or with hooks that change its batches.
     """
     name = type(module).__name__
-    lightning = next((kind for kind in reversed(type(module).__mro__) if kind.__name__ == "LightningModule"), None)
-    if lightning is not None:
+    lightning_class = next(
+        (kind for kind in reversed(type(module).__mro__) if kind.__name__ == "LightningModule"), None
+    )
+    if lightning_class is not None:
         if train_model is None:
             raise UsageError(
                 f"{name} is a LightningModule, whose Trainer a task does not run; {_AS_SCRIPT}, or give the task a "
                 "train_model that calls Trainer(max_epochs=1).fit(model, batches) (`flobc docs other-frameworks`)."
             )
         for hook in _BATCH_HOOKS:
-            if getattr(type(module), hook) is not getattr(lightning, hook):
+            if getattr(type(module), hook) is not getattr(lightning_class, hook):
                 raise UsageError(
                     f"A task's evaluations would skip {name}.{hook}; move it into forward, or {_AS_SCRIPT}."
                 )
@@ -51,26 +53,29 @@ def run_loop(loop: TrainModel, replica: FlatModule, batches: Batches, settings: 
     Raises:
         UsageError: The loop replaces a parameter, or changes a tensor that is frozen in the chain's model.
     """
-    named = _name_parameters(replica.module)
-    was_learnt = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
-    for parameter in was_learnt:
+    parameters_before = _name_parameters(replica.module)
+    requires_grad_before = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
+    for parameter in requires_grad_before:
         parameter.grad = None  # the loop may begin without ``zero_grad``
     _warn_of_low_precision(replica.module)
 
     try:
         with replica.drawing():
             loop(replica.module, batches, settings)
-        has_unfrozen = any(parameter.requires_grad and not before for parameter, before in was_learnt.items())
+        has_unfrozen = any(
+            parameter.requires_grad and not was_trainable for parameter, was_trainable in requires_grad_before.items()
+        )
     finally:
-        for parameter, needs_gradient in was_learnt.items():
+        for parameter, needs_gradient in requires_grad_before.items():
             parameter.requires_grad_(needs_gradient)
 
-    _compare_parameters(named, _name_parameters(replica.module))
-    # The digests of a large base take as long as a step. The task checks them once, after its first training.
-    changed = replica.find_changed(only_buffers=has_large_base(replica.module) and not has_unfrozen)
-    if changed:
+    _compare_parameters(parameters_before, _name_parameters(replica.module))
+    # Skip the parameters of a large frozen base, whose digests take as long as a step, unless the loop has unfrozen
+    # some. The task checks them once, after its first training.
+    changed_tensor = replica.find_changed(only_buffers=has_large_base(replica.module) and not has_unfrozen)
+    if changed_tensor:
         raise UsageError(
-            f"Training changes the tensor {changed}, which is frozen in the chain's model; build it with "
+            f"Training changes the tensor {changed_tensor}, which is frozen in the chain's model; build it with "
             "requires_grad=True, and let the loop freeze it at first, or let forward change it in every step."
         )
 
@@ -93,15 +98,19 @@ def _name_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
 def _compare_parameters(before: dict[str, nn.Parameter], after: dict[str, nn.Parameter]) -> None:
     """Refuse a loop that has replaced a parameter, and warn of one that has added some."""
     # Only the last part of a name counts, because a wrapper such as torch.compile changes the others.
-    present = {(name.rpartition(".")[2], id(each)) for name, each in after.items()}
+    keys_after = {(name.rpartition(".")[2], id(candidate)) for name, candidate in after.items()}
     for name, parameter in before.items():
-        if (name.rpartition(".")[2], id(parameter)) not in present:
+        if (name.rpartition(".")[2], id(parameter)) not in keys_after:
             raise UsageError(
                 f"Training replaces the parameter {name}, so an update would not hold the trained model; change "
                 "layers in build_model, and weights in place, as with copy_."
             )
 
-    known = set(map(id, before.values()))
-    added = [name for name, each in after.items() if each.requires_grad and id(each) not in known]
-    if added:
-        warn_once(f"Training adds the parameter {added[0]}, which is lost after each round; create it in build_model.")
+    ids_before = set(map(id, before.values()))
+    added_names = [
+        name for name, candidate in after.items() if candidate.requires_grad and id(candidate) not in ids_before
+    ]
+    if added_names:
+        warn_once(
+            f"Training adds the parameter {added_names[0]}, which is lost after each round; create it in build_model."
+        )

@@ -34,7 +34,7 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
         >>> collect_examples([{"pixels": [0, 1], "digit": 7}, {"pixels": [1, 1], "digit": 2}], "digit").labels.tolist()
         [7, 2]
     """
-    rows = []
+    all_inputs = []
     labels: Any = []
     for item in _iterate(dataset):
         inputs, target = split_item(item, label)
@@ -44,11 +44,11 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
                 "one array, or give the dataset to Splits as it is (`flobc docs losses-and-metrics several-targets`)."
             )
         labels.append(np.asarray(target))
-        rows.append(inputs)
+        all_inputs.append(inputs)
 
     if not labels:
         raise DataError(f"The dataset ({type(dataset).__name__}) is empty; check where it reads its files.")
-    return Examples(stack_inputs(rows), labels)
+    return Examples(stack_inputs(all_inputs), labels)
 
 
 def _iterate(dataset: Any) -> Iterable[Any]:

@@ -43,7 +43,7 @@ from flobc.learning.task_api.dataset_seeds import seed_own_generators
 from flobc.learning.task_api.graph_masks import MASKS, find_mask
 from flobc.learning.task_api.task import DatasetExamples
 
-_READS = 6
+_NUM_TRIAL_READS = 6
 """This many reads of an example miss a single random flip in one of 32 cases."""
 _CHECKED_EXAMPLES = 2048
 _CHECKED_INPUTS = 1 << 24
@@ -96,9 +96,10 @@ class DatasetBatches:
         In training with a weighted sampler, as many examples are drawn by their weights instead.
         """
         is_weighted = self.examples.weights is not None and self.seed is not None and not self.examples.is_held_out
-        return self._read_each(self._draw([len(part) for part in parts]) if is_weighted else parts)
+        return self._read_each(self._draw_weighted([len(part) for part in parts]) if is_weighted else parts)
 
-    def _draw(self, sizes: list[int]) -> Sequence[Tensor]:
+    def _draw_weighted(self, sizes: list[int]) -> Sequence[Tensor]:
+        """Draw examples with replacement by the sampler's weights. Return a tensor of indices for each batch size."""
         weights = np.asarray(self.examples.weights)[self.examples.indices]
         if weights.min() < 0 or not 0 < weights.sum() < np.inf:
             raise DataError(
@@ -117,23 +118,29 @@ class DatasetBatches:
         indices = self.examples.indices[rows].tolist()
         requests = [_Request(indices[start : start + size], seed=start) for start in range(0, len(indices), size)]
 
-        inputs = 0
-        labels = 0
-        for request, result in zip(requests, _read_here(_Reader(self.examples, requests)), strict=True):
+        num_input_values = 0
+        num_label_values = 0
+        for request, result in zip(requests, _read_in_process(_Reader(self.examples, requests)), strict=True):
             if isinstance(result, DataError):
-                return  # this node may lack the files of others; the one that trains on them names the example
+                # This node may lack the files of other nodes. The node that trains on the example will report the
+                # error.
+                return
             batch = self._convert(result[0], request.indices)  # checks its labels
 
-            inputs += sum(tensor.numel() for tensor in list_tensors(batch.inputs))
-            labels += sum(tensor.numel() for tensor in list_tensors(unwrap_labels(batch.labels)))
-            if inputs >= _CHECKED_INPUTS or labels >= _CHECKED_LABELS:
+            num_input_values += sum(tensor.numel() for tensor in list_tensors(batch.inputs))
+            num_label_values += sum(tensor.numel() for tensor in list_tensors(unwrap_labels(batch.labels)))
+            if num_input_values >= _CHECKED_INPUTS or num_label_values >= _CHECKED_LABELS:
                 return
 
     def _read_each(self, parts: Iterable[Tensor]) -> Iterator[Batch]:
-        is_fixed = self.seed is None or self.examples.is_held_out
+        """Yield the batches for these tensors of indices, except batches of graphs with no node in their mask.
+
+        In training, each batch gets a new seed for its random transforms.
+        """
+        has_fixed_transforms = self.seed is None or self.examples.is_held_out
         requests = []
         for part in parts:
-            seed = None if is_fixed else derive_child_seed(self.seed or 0, f"batch {next(self._steps)}")
+            seed = None if has_fixed_transforms else derive_child_seed(self.seed or 0, f"batch {next(self._steps)}")
             requests.append(_Request(self.examples.indices[part.numpy()].tolist(), seed))
 
         generator = build_generator(self.seed or 0)
@@ -150,18 +157,20 @@ class DatasetBatches:
         """Yield the batches of all requests in order, from the cache if it has them."""
         # All parts of one dataset share their ``split_item``, and unlike the dataset it can always be hashed.
         keys = [(self.examples.split_item, self.device, self.dtype, *request.indices) for request in requests]
-        hits = [None if self.cache is None else self.cache.get(key) for key in keys]
-        misses = [request for request, hit in zip(requests, hits, strict=True) if hit is None]
-        reads = _read_all(self.examples, misses)
+        cache_entries = [None if self.cache is None else self.cache.get(key) for key in keys]
+        uncached_requests = [
+            request for request, cached_batches in zip(requests, cache_entries, strict=True) if cached_batches is None
+        ]
+        reads = _read_all(self.examples, uncached_requests)
 
-        for request, key, hit in zip(requests, keys, hits, strict=True):
-            if hit is not None:
-                yield from map(copy_batch, hit)
+        for request, key, cached_batches in zip(requests, keys, cache_entries, strict=True):
+            if cached_batches is not None:
+                yield from map(copy_batch, cached_batches)
                 continue
 
             collated = next(reads)  # one batch, or one for each example if their sizes differ
-            parts = [request.indices] if len(collated) == 1 else [[index] for index in request.indices]
-            batches = list(map(self._convert, collated, parts))
+            batch_indices = [request.indices] if len(collated) == 1 else [[index] for index in request.indices]
+            batches = list(map(self._convert, collated, batch_indices))
             if self.cache is not None:
                 self.cache.put(key, batches, len(requests))
             yield from batches
@@ -173,30 +182,37 @@ class DatasetBatches:
         transforms of all later ones.
         """
         indices = self.examples.indices.tolist()
-        plain = _read_all(self.examples, [_Request([index], seed=0) for index in indices])
-        seeds = [derive_child_seed(0, f"{salt.hex()} {_compute_digest(self.examples, each)}") for [each] in plain]
+        reads_with_seed_zero = _read_all(self.examples, [_Request([index], seed=0) for index in indices])
+        seeds = [
+            derive_child_seed(0, f"{salt.hex()} {_compute_digest(self.examples, item)}")
+            for [item] in reads_with_seed_zero
+        ]
 
         requests = [_Request([index], seed) for index, seed in zip(indices, seeds, strict=True)]
         for index, seed, [collated] in zip(indices, seeds, _read_all(self.examples, requests), strict=True):
             yield self._convert(collated, [index]), seed
 
     def _convert(self, collated: Any, indices: Sequence[int]) -> Batch:
+        """Turn what the ``collate_fn`` made of the items at ``indices`` into a batch on the device, and check it."""
         inputs, labels = map_tensors(self.examples.split_item(collated), lambda tensor: tensor.as_subclass(Tensor))
         if isinstance(inputs, Tensor) and self.shape is not None:
             inputs = inputs.reshape(len(inputs), *self.shape)
 
-        nodes = find_mask(inputs, labels, self.examples.part)
-        moved = map_tensors(inputs, self._move)
-        if nodes is None:
-            return Batch(moved, self._convert_labels(labels, indices))
-        mask = torch.from_numpy(nodes)
-        return Batch(moved, self._convert_labels(labels[mask], indices), mask=mask.to(self.device), all_labels=labels)
+        node_mask = find_mask(inputs, labels, self.examples.part)
+        device_inputs = map_tensors(inputs, self._move)
+        if node_mask is None:
+            return Batch(device_inputs, self._convert_labels(labels, indices))
+        mask = torch.from_numpy(node_mask)
+        return Batch(
+            device_inputs, self._convert_labels(labels[mask], indices), mask=mask.to(self.device), all_labels=labels
+        )
 
     def _convert_labels(self, labels: Any, indices: Sequence[int]) -> Labels:
+        """Return a batch's labels on the device. A single tensor is also checked; anything else is ``NestedLabels``."""
         if isinstance(labels, Tensor):
             numbers = labels.float() if labels.is_floating_point() else labels.long()
             if self.validate is not None and numbers.numel():
-                _validate_naming(self.validate, numbers, self.examples, indices)
+                _validate_and_name_example(self.validate, numbers, self.examples, indices)
             return numbers.to(self.device)
 
         if not list_tensors(labels):
@@ -204,9 +220,13 @@ class DatasetBatches:
                 f"The labels of a batch should be tensors of numbers, but are a {type(labels).__name__} without any; "
                 "let the dataset or its collate_fn convert them."
             )
-        is_listed = isinstance(labels, list | tuple) and len(labels) == len(indices) and not _only_stacks(self.examples)
-        moved = map_tensors(labels, lambda each: (each.float() if each.is_floating_point() else each).to(self.device))
-        return NestedLabels(moved, len(indices), is_listed)
+        has_entry_per_example = (
+            isinstance(labels, list | tuple) and len(labels) == len(indices) and not _only_stacks(self.examples)
+        )
+        device_labels = map_tensors(
+            labels, lambda tensor: (tensor.float() if tensor.is_floating_point() else tensor).to(self.device)
+        )
+        return NestedLabels(device_labels, len(indices), has_entry_per_example)
 
     def _move(self, tensor: Tensor) -> Tensor:
         return tensor.to(self.device, self.dtype if tensor.is_floating_point() else None)
@@ -225,7 +245,7 @@ def has_random_transforms(examples: DatasetExamples) -> bool:
         DataError: It cannot be read.
     """
     first = int(examples.indices[0])
-    reads = _read_all(examples, [_Request([first], seed) for seed in range(_READS)])
+    reads = _read_all(examples, [_Request([first], seed) for seed in range(_NUM_TRIAL_READS)])
     return len({_compute_digest(examples, each) for [each] in reads}) > 1
 
 
@@ -237,7 +257,7 @@ def is_repeatable(examples: DatasetExamples) -> bool:
     """
     for seed, index in enumerate(examples.indices.tolist()):
         digests = set()
-        for _ in range(_READS):
+        for _ in range(_NUM_TRIAL_READS):
             # Single requests use no workers, whose copies of a generator would all begin in the same state.
             [[collated]] = _read_all(examples, [_Request([index], seed)])
             digests.add(_compute_digest(examples, collated))
@@ -246,7 +266,7 @@ def is_repeatable(examples: DatasetExamples) -> bool:
     return True
 
 
-def _validate_naming(
+def _validate_and_name_example(
     validate: Callable[[Tensor], None], labels: Tensor, examples: DatasetExamples, indices: Sequence[int]
 ) -> None:
     """Check the labels of a batch, and add to an error which example has the wrong one."""
@@ -255,9 +275,9 @@ def _validate_naming(
     except DataError as error:
         if len(indices) == len(labels) > 1:
             for index, label in zip(indices, labels, strict=True):
-                _validate_naming(validate, label[None], examples, [index])
-        named = "; ".join(describe_item(examples.dataset, index) for index in indices)
-        raise DataError(f"{error} See {named}.") from error
+                _validate_and_name_example(validate, label[None], examples, [index])
+        item_descriptions = "; ".join(describe_item(examples.dataset, index) for index in indices)
+        raise DataError(f"{error} See {item_descriptions}.") from error
 
 
 def _compute_digest(examples: DatasetExamples, collated: Any) -> str:
@@ -269,17 +289,21 @@ def _compute_digest(examples: DatasetExamples, collated: Any) -> str:
 
 
 def _cut_window(batch: Batch, inferer: Inferer, generator: torch.Generator) -> Batch:
-    """Return one of the inferer's windows. The gradient of a whole scan would keep the activations of all windows."""
+    """Cut inputs and labels to a random window of the inferer's ``roi_size``, and attach the inferer to the batch.
+
+    The gradient of a whole scan would keep the activations of all windows. A batch whose shapes do not fit the window
+    stays whole.
+    """
     if not (isinstance(batch.inputs, Tensor) and isinstance(batch.labels, Tensor)):
         return replace(batch, inferer=inferer)
 
-    sizes = batch.inputs.shape[2:]
-    given: Any = getattr(inferer, "roi_size", ())
-    widths = [given] * len(sizes) if isinstance(given, int) else given
+    image_sizes = batch.inputs.shape[2:]
+    roi_size: Any = getattr(inferer, "roi_size", ())
+    widths = [roi_size] * len(image_sizes) if isinstance(roi_size, int) else roi_size
     window: list[Any] = [...]
-    if len(widths) == len(sizes) and batch.labels.shape[-len(sizes) :] == sizes:
-        for size, wanted in zip(sizes, widths, strict=True):
-            width = wanted if wanted and 0 < wanted < size else size
+    if len(widths) == len(image_sizes) and batch.labels.shape[-len(image_sizes) :] == image_sizes:
+        for size, roi_width in zip(image_sizes, widths, strict=True):
+            width = roi_width if roi_width and 0 < roi_width < size else size
             start = int(torch.randint(size - width + 1, (), generator=generator))
             window.append(slice(start, start + width))
 
@@ -290,30 +314,30 @@ def _read_all(examples: DatasetExamples, requests: Sequence[_Request]) -> Iterat
     """Yield the collated batches of each request, from workers if the user's ``DataLoader`` has some."""
     reader = _Reader(examples, requests)
     uses_workers = examples.loader is not None and examples.loader.num_workers and len(requests) > 1
-    results = _start_workers(reader, examples.loader) if uses_workers else _read_here(reader)
+    results = _start_workers(reader, examples.loader) if uses_workers else _read_in_process(reader)
     for result in results:
         if isinstance(result, DataError):
             raise result
         yield result
 
 
-def _read_here(reader: _Reader) -> Iterator[list[Any] | DataError]:
+def _read_in_process(reader: _Reader) -> Iterator[list[Any] | DataError]:
     for number in range(len(reader)):
         with own_randomness(0):
             result = reader[number]
         yield result
 
 
-def _start_workers(reader: _Reader, given: DataLoader[Any]) -> Iterator[list[Any] | DataError]:
+def _start_workers(reader: _Reader, user_loader: DataLoader[Any]) -> Iterator[list[Any] | DataError]:
     loader = DataLoader(
         reader,
         batch_size=None,
         collate_fn=_leave_unchanged,
-        num_workers=given.num_workers,
-        worker_init_fn=given.worker_init_fn,
-        prefetch_factor=given.prefetch_factor,
-        multiprocessing_context=given.multiprocessing_context,
-        timeout=given.timeout,
+        num_workers=user_loader.num_workers,
+        worker_init_fn=user_loader.worker_init_fn,
+        prefetch_factor=user_loader.prefetch_factor,
+        multiprocessing_context=user_loader.multiprocessing_context,
+        timeout=user_loader.timeout,
     )
     with own_randomness(0):  # no other thread is inside the dataset while the workers get their copies
         return iter(loader)
@@ -332,13 +356,19 @@ class _Reader(Dataset[list[Any] | DataError]):
         # A custom collate_fn may pad, even with torch's default batch size of 1. Single examples cannot train
         # BatchNorm.
         only_stacks = _only_stacks(examples)
-        self._joins_sizes = examples.loader is not None and (examples.loader.batch_size > 1 or not only_stacks)
+        self._collates_unequal_sizes = examples.loader is not None and (
+            examples.loader.batch_size > 1 or not only_stacks
+        )
         self._requests = requests
 
     def __len__(self) -> int:
         return len(self._requests)
 
     def __getitem__(self, index: int) -> list[Any] | DataError:
+        """Read the request with this index, and return its collated batches, or the DataError that occurred.
+
+        The result is one batch, except that examples of unequal size with fixed transforms may get a batch each.
+        """
         indices, seed = self._requests[index]
         try:
             if seed is not None:
@@ -347,11 +377,11 @@ class _Reader(Dataset[list[Any] | DataError]):
                 validate_still_secret(seed)
                 return [batch]
 
-            items = [self._read([each], seed=each)[0] for each in indices]
+            items = [self._read([item_index], seed=item_index)[0] for item_index in indices]
             # Whole scans differ in size. Trying to collate them would make MONAI write their pixels to the log.
-            if self._joins_sizes or len(set(map(_get_shapes, items))) == 1:
+            if self._collates_unequal_sizes or len(set(map(_get_shapes, items))) == 1:
                 return [self._collate(items, indices)]
-            return [self._collate([item], [each]) for item, each in zip(items, indices, strict=True)]
+            return [self._collate([item], [item_index]) for item, item_index in zip(items, indices, strict=True)]
         except DataError as error:
             return error
 
@@ -363,7 +393,9 @@ class _Reader(Dataset[list[Any] | DataError]):
 
     def _collate(self, items: list[Any], indices: Sequence[int]) -> Any:
         try:
-            return self._collate_fn(_prepare(items) if self._collate_fn is default_collate else items)
+            return self._collate_fn(
+                _prepare_for_default_collate(items) if self._collate_fn is default_collate else items
+            )
         except Exception as error:  # the user's own function may raise anything
             raise DataError(
                 f"Cannot make a batch that begins with {describe_item(self._dataset, indices[0])} "
@@ -378,7 +410,7 @@ def _get_shapes(item: Any) -> tuple[Any, ...]:
     return tuple(getattr(item, "shape", ()))
 
 
-def _prepare(items: list[Any]) -> list[Any]:
+def _prepare_for_default_collate(items: list[Any]) -> list[Any]:
     """Return MONAI and Hugging Face items in a form that torch's default would not transpose."""
     if isinstance(items[0], list) and all(isinstance(crop, Mapping) for crop in items[0]):
         items = [crop for item in items for crop in item]

@@ -71,13 +71,13 @@ class GeneratorStates:
 
     def equals(self, other: GeneratorStates) -> bool:
         """Return whether the states are equal, which means that no random number was drawn between them."""
-        mine = self.numpy["state"]
-        theirs = other.numpy["state"]
+        numpy_state = self.numpy["state"]
+        other_numpy_state = other.numpy["state"]
         return (
             len(self.torch) == len(other.torch)
             and all(torch.equal(a, b) for a, b in zip(self.torch, other.torch, strict=True))
-            and mine["pos"] == theirs["pos"]
-            and np.array_equal(mine["key"], theirs["key"])
+            and numpy_state["pos"] == other_numpy_state["pos"]
+            and np.array_equal(numpy_state["key"], other_numpy_state["key"])
             and self.python == other.python
         )
 
@@ -100,7 +100,7 @@ class RandomStream:
             DataError: The sequence is secret, and the block has made it public.
         """
         with GENERATOR_LOCK:
-            before = GeneratorStates.read()
+            previous_states = GeneratorStates.read()
             try:
                 if self._states is None:
                     seed_defaults(self._seed)
@@ -114,7 +114,7 @@ class RandomStream:
                 validate_still_secret(self._seed)
                 self._states = GeneratorStates.read()
             finally:
-                before.write()
+                previous_states.write()
 
 
 def own_randomness(seed: int) -> AbstractContextManager[None]:
@@ -133,8 +133,8 @@ def seeding_dropout(module: nn.Module, seed: int) -> Iterator[None]:
 
     As without it, equal states of the default generator give equal masks. Activation checkpointing relies on that.
     """
-    numbers: dict[int, int] = {}
-    saved: list[tuple[torch.Generator, Tensor]] = []
+    state_numbers: dict[int, int] = {}
+    saved_states: list[tuple[torch.Generator, Tensor]] = []
 
     def begin(*_: object) -> None:
         if torch.compiler.is_compiling():  # compiled code cannot change generators, so its masks are secret
@@ -142,16 +142,16 @@ def seeding_dropout(module: nn.Module, seed: int) -> Iterator[None]:
 
         # Only the order in which the secret states appear is used, so the masks reveal nothing about them.
         state_hash = hash(torch.get_rng_state().numpy().tobytes())
-        number = numbers.setdefault(state_hash, len(numbers))
+        state_number = state_numbers.setdefault(state_hash, len(state_numbers))
         torch.rand((), device="cpu")  # so that the next layer finds another state
 
         for index, generator in enumerate(list_torch_generators()):
-            saved.append((generator, generator.get_state()))
-            generator.manual_seed(derive_public_seed(seed, f"dropout/{number}/{index}"))
+            saved_states.append((generator, generator.get_state()))
+            generator.manual_seed(derive_public_seed(seed, f"dropout/{state_number}/{index}"))
 
     def end(*_: object) -> None:
-        while saved:
-            generator, state = saved.pop()
+        while saved_states:
+            generator, state = saved_states.pop()
             generator.set_state(state)
 
     with ExitStack() as hooks:

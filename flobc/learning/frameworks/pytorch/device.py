@@ -55,16 +55,17 @@ def get_device() -> torch.device:
 
 @functools.cache
 def _find_device(name: str) -> torch.device:
+    """Return the torch device for a name of :func:`set_device`. A GPU is initialised and made deterministic."""
     import torch  # noqa: PLC0415 - as above
 
-    count = torch.cuda.device_count() if name != "cpu" and torch.cuda.is_available() else 0
-    if not (count or name.startswith("cuda")):
+    num_gpus = torch.cuda.device_count() if name != "cpu" and torch.cuda.is_available() else 0
+    if num_gpus == 0 and not name.startswith("cuda"):
         return torch.device("cpu")
 
     index = int(name.partition(":")[2] or 0)
-    if index >= count:
-        found = f"no GPU after cuda:{count - 1}; name another" if count else "no GPU here; use cpu or auto"
-        raise UsageError(f"The device {name} was requested, but torch finds {found}.")
+    if index >= num_gpus:
+        problem = f"no GPU after cuda:{num_gpus - 1}; name another" if num_gpus else "no GPU here; use cpu or auto"
+        raise UsageError(f"The device {name} was requested, but torch finds {problem}.")
 
     torch.backends.cudnn.deterministic = True
     torch.backends.cudnn.benchmark = False

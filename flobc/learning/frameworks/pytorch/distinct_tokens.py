@@ -49,19 +49,21 @@ class _DistinctTokens:
         self._spreading: Tensor | None = None  # the same, if the running layer gets only distinct tokens
 
     def find(self, _module: nn.Module, _arguments: Any, inputs: dict[str, Any]) -> None:
+        """Find the positions of a batch whose tokens must be computed, and which of them each other position equals."""
         tokens = inputs["input_ids"]
         is_distinct = inputs["attention_mask"] != 0
         is_common = ((tokens == tokens[0]) & is_distinct).all(0)
-        prefix = int(is_common.cumprod(0).sum())  # the length of the beginning that all chats share
-        is_distinct[1:, :prefix] = False
+        prefix_length = int(is_common.cumprod(0).sum())  # the length of the beginning that all chats share
+        is_distinct[1:, :prefix_length] = False
 
         sources = is_distinct.flatten().cumsum(0).view_as(tokens) - 1  # padding repeats the token before it
-        sources[1:, :prefix] = sources[0, :prefix]
+        sources[1:, :prefix_length] = sources[0, :prefix_length]
 
         self._distinct = is_distinct.flatten().nonzero()[:, 0]
         self._sources = sources if len(self._distinct) <= _LARGEST_SHARE * tokens.numel() else None
 
     def gather(self, _layer: nn.Module, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return a linear layer's input reduced to the distinct tokens, or unchanged if it is not the whole batch."""
         self._spreading = None
         # The head gets only the last positions, and an expert only some tokens.
         if self._sources is None or len(arguments) != 1 or arguments[0].shape[:-1] != self._sources.shape:

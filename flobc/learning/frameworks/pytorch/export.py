@@ -71,25 +71,31 @@ def restore_module(module: nn.Module, spec: ModelSpec, vector: Vector) -> nn.Mod
     Raises:
         UsageError: A tensor does not match ``spec``. Frozen tensors are compared by their digests (CHAIN-19).
     """
-    tensors = {name: tensor for name, tensor in module.state_dict(keep_vars=True).items() if isinstance(tensor, Tensor)}
-    for tensor in spec.tensors:
-        if tensor.name.startswith(DIGEST_PREFIXES):
+    module_tensors = {
+        name: tensor_spec
+        for name, tensor_spec in module.state_dict(keep_vars=True).items()
+        if isinstance(tensor_spec, Tensor)
+    }
+    for tensor_spec in spec.tensors:
+        if tensor_spec.name.startswith(DIGEST_PREFIXES):
             continue
-        if tensor.name not in tensors:
-            raise UsageError(f"This model lacks the tensor {tensor.name} of the chain's model; use the chain's model.")
-        if tensor.kind == "frozen" and compute_digest(tensors[tensor.name]) != tensor.digest:
+        if tensor_spec.name not in module_tensors:
             raise UsageError(
-                f"The frozen tensor {tensor.name} has other values here than on the chain; use the weights with "
+                f"This model lacks the tensor {tensor_spec.name} of the chain's model; use the chain's model."
+            )
+        if tensor_spec.kind == "frozen" and compute_digest(module_tensors[tensor_spec.name]) != tensor_spec.digest:
+            raise UsageError(
+                f"The frozen tensor {tensor_spec.name} has other values here than on the chain; use the weights with "
                 "which the chain was created."
             )
 
     with torch.no_grad():
-        for tensor, start, stop in place_tensors(spec.tensors):
-            view = view_as_floats(tensors[tensor.name])
+        for tensor_spec, start, stop in place_tensors(spec.tensors):
+            view = view_as_floats(module_tensors[tensor_spec.name])
             if view.numel() != stop - start:
                 raise UsageError(
-                    f"The tensor {tensor.name} has the shape {tuple(view.shape)} here and {tensor.shape} on the chain; "
-                    "use the model with which the chain was created."
+                    f"The tensor {tensor_spec.name} has the shape {tuple(view.shape)} here and {tensor_spec.shape} on "
+                    "the chain; use the model with which the chain was created."
                 )
             view.copy_(torch.from_numpy(vector[start:stop]).view(view.shape))
     return module.eval()
@@ -151,17 +157,17 @@ class ModelExporter:
             _save_other(module, directory)
             return
 
-        run = self._choose_run(module)
+        compute_outputs = self._choose_run(module)
         with self._explaining_export():
-            expected = observe(module, run)
-            saved = self._save_model(module, directory)
+            expected_behaviour = observe(module, compute_outputs)
+            saved_model = self._save_model(module, directory)
             del module  # so that the process never holds two models
             self.release_modules()
-            check_folder(saved, run, expected)
+            check_folder(saved_model, compute_outputs, expected_behaviour)
 
-        other = find_other_file(directory, model)
-        if other is not None:
-            raise UsageError(describe_other_file(other))
+        differing_file = find_other_file(directory, model)
+        if differing_file is not None:
+            raise UsageError(describe_other_file(differing_file))
 
     def _save_model(self, module: nn.Module, directory: Path) -> SavedModel:
         return save_model(module, directory, self.find_tokenizer(), partial(self.factory.build, 0))
@@ -181,15 +187,22 @@ class ModelExporter:
             return self._rehearse(model, info, rebuild, cleanup)
 
     def _rehearse(self, model: ModelSpec, info: ModelInfo, rebuild: Rebuild | None, cleanup: ExitStack) -> bool:
+        """Change the weights of a new module, export it, and check that loading the export gives the same outputs.
+
+        Return False if the outputs cannot be computed here, for example for lack of data. ``cleanup`` gets a callback
+        that undoes the change of the weights. The other arguments are those of :meth:`rehearse`.
+        """
         module = self.factory.build(seed=0)
         cleanup.callback(_restore_weights, _remember_weights(place_module(module)))
 
-        run = None
+        compute_outputs = None
         try:
-            run = self._choose_run(module)
-            expected = observe(move_weights(module), run)
-        except Exception as error:  # a proposer has no data, and the first training explains a model that fails
-            lacks_data = run is None and isinstance(error, DataError)
+            compute_outputs = self._choose_run(module)
+            expected_behaviour = observe(move_weights(module), compute_outputs)
+        except Exception as error:
+            # Neither case is an error here. The proposer of a study has no data, and if the model itself fails, the
+            # first training gives a better message.
+            lacks_data = compute_outputs is None and isinstance(error, DataError)
             level = logging.INFO if lacks_data else logging.WARNING
             logger.log(level, "The export of %s cannot be rehearsed here (%s).", self.name, describe_origin(error))
             return False
@@ -198,21 +211,22 @@ class ModelExporter:
         with tempfile.TemporaryDirectory() as folder:
             with self._explaining_export():
                 if is_of_transformers(module):
-                    check = partial(check_folder, self._save_model(module, Path(folder)))
+                    check_export = partial(check_folder, self._save_model(module, Path(folder)))
                     self._warn_if_converted(Path(folder), model, vector)
                 else:
-                    check = partial(self._check_tensors, _store_tensors(module, Path(folder)))
-                del module  # the check builds a second one
+                    check_export = partial(self._check_tensors, _store_tensors(module, Path(folder)))
+                del module  # free it, because the check builds a second module
                 self.factory.release()
-                check(run, expected)
+                check_export(compute_outputs, expected_behaviour)
             self._check_tokenizer(Path(folder))
 
         if rebuild:
             self.factory.release()
-            self._check_in_new_process(rebuild, _Rehearsed(model, vector, run, expected))
+            self._check_in_new_process(rebuild, _Rehearsed(model, vector, compute_outputs, expected_behaviour))
         return True
 
     def _warn_if_converted(self, folder: Path, model: ModelSpec, vector: Vector) -> None:
+        """Warn if the tensors in an exported folder differ from the chain's, so that they cannot be verified."""
         try:
             compare_tensors(folder, model, vector)
         except DataError as error:
@@ -225,23 +239,26 @@ class ModelExporter:
 
     def _check_tokenizer(self, folder: Path) -> None:
         """Check that an exported tokenizer is the one that the loader has used."""
-        used = self.get_used_tokenizer()
-        if used is None or not (folder / "tokenizer_config.json").exists():
+        loader_tokenizer = self.get_used_tokenizer()
+        if loader_tokenizer is None or not (folder / "tokenizer_config.json").exists():
             return
-        exported = load_tokenizer(str(folder))
-        if (exported.get_vocab(), exported.chat_template) != (used.get_vocab(), used.chat_template):
+        exported_tokenizer = load_tokenizer(str(folder))
+        if (exported_tokenizer.get_vocab(), exported_tokenizer.chat_template) != (
+            loader_tokenizer.get_vocab(),
+            loader_tokenizer.chat_template,
+        ):
             raise UsageError(
                 f"The loader of {self.name} uses another tokenizer than its export would have; pass it to the task "
                 "as tokenizer=."
             )
 
-    def _check_tensors(self, stored: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
-        """Warn if a module with another seed has other outputs after it has loaded the ``stored`` state dict."""
+    def _check_tensors(self, stored_tensors: dict[str, Tensor | Path], run: Run, expected: Behaviour) -> None:
+        """Warn if a module with another seed has other outputs after it has loaded ``stored_tensors``."""
         module = self.factory.build(CHECK_SEED)
         state = module.state_dict()
         difference: str | None = "it has other tensors"
         with suppress(KeyError, RuntimeError):
-            for name, value in stored.items():
+            for name, value in stored_tensors.items():
                 tensor = torch.load(value, weights_only=True) if isinstance(value, Path) else value
                 if not torch.equal(get_local(state[name]).cpu(), tensor):  # an expanded tensor cannot be written to
                     get_local(state[name]).copy_(tensor)
@@ -256,6 +273,7 @@ class ModelExporter:
             )
 
     def _check_in_new_process(self, rebuild: Rebuild, rehearsed: _Rehearsed) -> None:
+        """Raise UsageError if a new process builds another model than this one. Only warn if that process fails."""
         try:
             with ProcessPool(1) as pool:
                 difference = pool.call(
@@ -285,7 +303,10 @@ class ModelExporter:
             ) from error
 
     def _choose_run(self, module: nn.Module) -> Run:
-        """Return how to compute outputs: from the task's examples, or for a transformers model from random ones."""
+        """Return a function that computes a module's outputs on a few of the task's examples.
+
+        If there is no data, a transformers model gets random inputs instead; for other models, the DataError is raised.
+        """
         device = find_device(place_module(module))
         try:
             batch = self.open_few(self.load_few(), module)
@@ -314,19 +335,25 @@ def _restore_weights(remembered: list[tuple[weakref.ref[Any], Tensor]]) -> None:
 
 
 def _store_tensors(module: nn.Module, folder: Path) -> dict[str, Tensor | Path]:
-    stored: dict[str, Any] = {name: each for name, each in module.state_dict().items() if isinstance(each, Tensor)}
-    for index, name in enumerate(stored):
-        tensor = get_local(stored[name]).cpu()
+    """Return a copy of the module's state dict. A large tensor is saved in ``folder``, and replaced by its path."""
+    stored_tensors: dict[str, Any] = {
+        name: value for name, value in module.state_dict().items() if isinstance(value, Tensor)
+    }
+    for index, name in enumerate(stored_tensors):
+        tensor = get_local(stored_tensors[name]).cpu()
         if tensor.numel() > _LARGE_TENSOR:
-            stored[name] = folder / str(index)
-            torch.save(tensor, stored[name])
+            stored_tensors[name] = folder / str(index)
+            torch.save(tensor, stored_tensors[name])
         else:
-            stored[name] = tensor.clone()  # a view would keep a mapped checkpoint in memory
-    return stored
+            stored_tensors[name] = tensor.clone()  # a view would keep a mapped checkpoint in memory
+    return stored_tensors
 
 
 def _compare_rebuilt(device: str, rebuild: bytes, job: bytes) -> str | None:
-    """In a new process, return how the task's model differs from the expected one."""
+    """Build the task's model in this new process, and return how it differs from the rehearsed one, or None.
+
+    ``rebuild`` is a pickled ``Rebuild`` function, and ``job`` is a pickled ``_Rehearsed``.
+    """
     logging.disable(logging.WARNING)  # the first process has given the same warnings
     set_device(device)
 

@@ -74,27 +74,27 @@ class FlatModule:
         self.module = place_module(module)
         self.size = info.total_size
         self.recomputes = traits.recomputes
-        self._sharded = list_sharded(module)
+        self._sharded_modules = list_sharded(module)
         self._stream: RandomStream | None = None
 
         device = find_device(module)
         self.flat = torch.empty(info.size, dtype=torch.float32, device=device)
         self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
-        self._host = self.flat.numpy() if device.type == "cpu" else None
-        runs = _find_trained_runs(info, traits.moving)
-        self.trained = [self.flat[start:stop] for start, stop in runs]
-        self.gradients = [self.gradient[start:stop] for start, stop in runs]
+        self._flat_array = self.flat.numpy() if device.type == "cpu" else None
+        trained_ranges = _find_trained_runs(info, traits.moving)
+        self.trained = [self.flat[start:stop] for start, stop in trained_ranges]
+        self.gradients = [self.gradient[start:stop] for start, stop in trained_ranges]
 
         # ``_attach`` and ``_share`` fill these lists.
         self._views: list[_View] = []
         self.gradient_views: list[tuple[Tensor, Tensor]] = []
         self._buffers: list[_Buffer] = []
         self.converted: list[Converted] = []
-        self._shared: list[TensorInfo] = []
-        lasting = [*self._attach(info), *self._share(info, frozen)]
-        self._rounded = [item for item in self.converted if item.tensor.requires_grad]
+        self._shared_infos: list[TensorInfo] = []
+        managed_tensors = [*self._attach(info), *self._share(info, frozen)]
+        self._converted_weights = [item for item in self.converted if item.tensor.requires_grad]
 
-        self._state = ModuleState(self.module, lasting)
+        self._state = ModuleState(self.module, managed_tensors)
         self.dtype = find_dtype(self.module)
         if self.size >= LARGE_MODEL:
             gc.collect()  # modules of trial steps are garbage now, and refer to themselves
@@ -106,25 +106,25 @@ class FlatModule:
         """
         state = self.module.state_dict(keep_vars=True)
         with torch.no_grad():
-            for tensor, start, stop in info.layout:
-                attribute = state[tensor.name]
-                view = self.flat[start:stop].view(tensor.shape)
-                view.copy_(view_as_floats(attribute))
-                gradient = self.gradient[start:stop].view(tensor.shape)
+            for tensor_info, start, stop in info.layout:
+                tensor = state[tensor_info.name]
+                view = self.flat[start:stop].view(tensor_info.shape)
+                view.copy_(view_as_floats(tensor))
+                gradient = self.gradient[start:stop].view(tensor_info.shape)
 
-                if not self._can_view(attribute):
-                    self.converted.append(Converted(attribute, view, gradient))
+                if not self._can_view(tensor):
+                    self.converted.append(Converted(tensor, view, gradient))
                 else:
                     # Set ``data`` instead of replacing the tensor, so that tied tensors stay tied.
-                    attribute.data = view
-                    self._views.append(_View(attribute, view, view.data_ptr()))
-                    if attribute.requires_grad:
-                        self.gradient_views.append((attribute, gradient))
+                    tensor.data = view
+                    self._views.append(_View(tensor, view, view.data_ptr()))
+                    if tensor.requires_grad:
+                        self.gradient_views.append((tensor, gradient))
 
-                if not attribute.requires_grad:
-                    owner, _, leaf = tensor.name.rpartition(".")
-                    self._buffers.append(_Buffer(self.module.get_submodule(owner), leaf, attribute, view))
-                yield attribute
+                if not tensor.requires_grad:
+                    owner, _, attribute_name = tensor_info.name.rpartition(".")
+                    self._buffers.append(_Buffer(self.module.get_submodule(owner), attribute_name, tensor, view))
+                yield tensor
 
     def _can_view(self, tensor: Tensor) -> bool:
         return tensor.dtype == torch.float32 and tensor.device == self.flat.device and not is_distributed(tensor)
@@ -135,26 +135,26 @@ class FlatModule:
         Each replica keeps its own integer buffers, because a module may use them as counters.
         """
         state = self.module.state_dict(keep_vars=True)
-        for tensor in info.tensors:
-            if tensor.kind != "frozen":
+        for tensor_info in info.tensors:
+            if tensor_info.kind != "frozen":
                 continue
-            shared = state[tensor.name]
-            is_weight = isinstance(shared, nn.Parameter) and shared.numel() > 1  # a single number may be a counter
-            if shared.is_floating_point() or is_weight:
-                if not is_distributed(shared):
-                    shared.data = frozen.setdefault(tensor.name, shared.data)
-                self._shared.append(tensor)
-                yield shared
+            tensor = state[tensor_info.name]
+            is_weight = isinstance(tensor, nn.Parameter) and tensor.numel() > 1  # a single number may be a counter
+            if tensor.is_floating_point() or is_weight:
+                if not is_distributed(tensor):
+                    tensor.data = frozen.setdefault(tensor_info.name, tensor.data)
+                self._shared_infos.append(tensor_info)
+                yield tensor
 
     def find_changed(self, *, only_buffers: bool = False) -> str | None:
         """Return the name of a shared tensor that no longer matches its digest in the genesis, or None."""
         state = self.module.state_dict(keep_vars=True)
-        for shared in self._shared:
-            tensor = state[shared.name]
+        for tensor_info in self._shared_infos:
+            tensor = state[tensor_info.name]
             if only_buffers and isinstance(tensor, nn.Parameter):
                 continue
-            if compute_digest(tensor) != shared.digest:
-                return shared.name
+            if compute_digest(tensor) != tensor_info.digest:
+                return tensor_info.name
         return None
 
     def load(self, vector: Vector, seed: int = 0) -> None:
@@ -164,29 +164,32 @@ class FlatModule:
         self.restore(vector, seed)
 
     def restore(self, vector: Vector, seed: int) -> None:
-        """Do the same as :meth:`load`, but keep freed memory, because the next call follows at once."""
-        for part in self._sharded:
+        """Load ``vector``, undo all changes of earlier calls, and seed the module's own generators with ``seed``.
+
+        Unlike :meth:`load`, this returns no freed memory to the system, so it suits calls in quick succession.
+        """
+        for part in self._sharded_modules:
             part.reshard()  # after a pass without gradient, FSDP2 would compute with its gathered copy again
         self._state.restore(seed)
-        self._keep_views()
+        self._repair_views()
 
-        if self._host is not None:
-            np.copyto(self._host, vector)
+        if self._flat_array is not None:
+            np.copyto(self._flat_array, vector)
         else:
             self.flat.copy_(torch.from_numpy(np.array(vector)))
-        self._write(self.converted)
+        self._write_to_module(self.converted)
 
     def round_weights(self) -> None:
         """Copy the weights that are not views from the vector to the module, rounded to their dtype."""
-        self._write(self._rounded)
+        self._write_to_module(self._converted_weights)
 
-    def _write(self, items: list[Converted]) -> None:
+    def _write_to_module(self, items: list[Converted]) -> None:
         if items:
             with torch.no_grad():
                 for item in items:
                     view_as_floats(item.tensor).copy_(item.view)
 
-    def _keep_views(self) -> None:
+    def _repair_views(self) -> None:
         """If the module replaced a tensor's ``data``, copy it into the vector and make the tensor a view again."""
         for tensor, view, address in self._views:
             if tensor.data_ptr() != address:
@@ -196,15 +199,15 @@ class FlatModule:
 
     def read(self) -> Vector:
         """Return a copy of the module's vector."""
-        self._keep_views()
+        self._repair_views()
         with torch.no_grad():
-            for owner, leaf, buffer, view in self._buffers:
-                attribute = getattr(owner, leaf)
+            for owner, attribute_name, buffer, view in self._buffers:
+                attribute = getattr(owner, attribute_name)
                 if attribute is not buffer or not self._can_view(attribute):  # reassigned, or not a view
                     view.copy_(view_as_floats(attribute))
 
-        if self._host is not None:
-            return self._host.copy()
+        if self._flat_array is not None:
+            return self._flat_array.copy()
         return self.flat.cpu().numpy()
 
     def differentiate(self, loss: Tensor) -> None:
@@ -222,7 +225,7 @@ class FlatModule:
 
         Call this without gradient tracking.
         """
-        self._keep_views()
+        self._repair_views()
         for item in self.converted:
             if item.tensor.grad is not None:
                 item.gradient.copy_(view_as_floats(item.tensor.grad))
@@ -230,7 +233,7 @@ class FlatModule:
     def collect_weights(self) -> None:
         """Copy the weights that are not views from the module to the vector, the reverse of :meth:`round_weights`."""
         with torch.no_grad():
-            for item in self._rounded:
+            for item in self._converted_weights:
                 trained = view_as_floats(item.tensor).to(self.flat.device)
                 # Keep what rounding has hidden from the module, or the update would contain the rounding error.
                 item.view.sub_(item.view.to(trained.dtype)).add_(trained)

@@ -91,19 +91,19 @@ def save_model(
         UsageError: The model has several adapters, or needs ``build_first``. Its text is a part of a sentence.
     """
     base = _get_base(module)
-    name = _name_base(base)
+    base_name = _name_base(base)
     with quietly():
         if has_adapter(module):
             _save_adapter(module, build_first, directory)
 
-        before = set(directory.glob("*"))
-        is_adapter_alone = has_adapter(module) and name and base.can_generate()
+        files_before = set(directory.glob("*"))
+        is_adapter_alone = has_adapter(module) and base_name and base.can_generate()
         if not is_adapter_alone:
-            plain = _remove_adapter(module, build_first)
+            model_without_adapter = _remove_adapter(module, build_first)
             # transformers would report the encoding as an unknown tensor; the manifest has it.
-            state = {key: value for key, value in plain.state_dict().items() if key != ENCODING}
-            plain.save_pretrained(directory, state_dict=state)
-        base_files = tuple(set(directory.iterdir()) - before)
+            state = {key: value for key, value in model_without_adapter.state_dict().items() if key != ENCODING}
+            model_without_adapter.save_pretrained(directory, state_dict=state)
+        base_files = tuple(set(directory.iterdir()) - files_before)
 
         _save_files(module, tokenizer, directory)
 
@@ -112,7 +112,7 @@ def save_model(
     if hasattr(config, "quantization_config"):  # in a configuration, it would say that the checkpoint is quantized
         options["quantization_config"] = config.quantization_config
         del config.quantization_config
-    return SavedModel(directory, type(base), name, config, options, has_adapter(module), base_files)
+    return SavedModel(directory, type(base), base_name, config, options, has_adapter(module), base_files)
 
 
 def _get_base(module: Any) -> Any:
@@ -130,6 +130,11 @@ def _changes_base(module: Any) -> bool:
 
 
 def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory: Path) -> None:
+    """Write a peft model's adapter, or raise UsageError if it cannot be exported.
+
+    An adapter whose initialisation has changed the pretrained base, such as PiSSA, is converted to plain LoRA. That
+    needs the untrained module, which ``build_first`` returns.
+    """
     if list(module.peft_config) != ["default"]:
         raise UsageError(f"it has the adapters {', '.join(module.peft_config)} instead of a single one named default")
     if not _changes_base(module):
@@ -139,13 +144,13 @@ def _save_adapter(module: Any, build_first: Callable[[], Any] | None, directory:
         raise UsageError("its adapter has changed the base model, and its first values are unknown")
 
     # peft subtracts the first adapter from the trained one. The result is plain LoRA for the unchanged base.
-    first = build_first()
-    first.active_peft_config.init_lora_weights = True
-    converted = copy_sharing_frozen(module)
-    converted.active_peft_config.base_model_name_or_path = _name_base(_get_base(module)) or None
+    untrained_module = build_first()
+    untrained_module.active_peft_config.init_lora_weights = True
+    module_copy = copy_sharing_frozen(module)
+    module_copy.active_peft_config.base_model_name_or_path = _name_base(_get_base(module)) or None
     with tempfile.TemporaryDirectory() as folder:
-        first.save_pretrained(folder)
-        converted.save_pretrained(directory, path_initial_model_for_weight_conversion=folder)
+        untrained_module.save_pretrained(folder)
+        module_copy.save_pretrained(directory, path_initial_model_for_weight_conversion=folder)
 
 
 def _remove_adapter(module: Any, build_first: Callable[[], Any] | None) -> Any:
@@ -220,28 +225,32 @@ def check_folder(saved: SavedModel, run: Run, expected: Behaviour) -> None:
     def find_problem(name: str | Path, *, with_peft: bool = True, **options: Any) -> str | None:
         return _find_problem(lambda: _load(saved, str(name), options, with_peft=with_peft), run, expected)
 
-    usage = _show_loading(saved, "folder", {}, with_peft=False)
+    loading_code = _format_loading_code(saved, "folder", {}, with_peft=False)
     if saved.has_adapter and saved.name:
         options = _check_on_named_base(saved, find_problem)
         if not saved.base_files:
-            usage = _show_loading(saved, saved.name, options, with_peft=True)
+            loading_code = _format_loading_code(saved, saved.name, options, with_peft=True)
 
     problem = find_problem(saved.directory, with_peft=False) if saved.base_files else None
     if problem and saved.has_adapter:  # transformers misreads this kind of adapter, so peft must load it
-        inner = saved.directory / _BASE_FOLDER
-        inner.mkdir()
+        base_folder = saved.directory / _BASE_FOLDER
+        base_folder.mkdir()
         for file in saved.base_files:
-            file.rename(inner / file.name)
-        problem = find_problem(inner)
-        usage = _show_loading(saved, f"folder/{_BASE_FOLDER}", {}, with_peft=True)
+            file.rename(base_folder / file.name)
+        problem = find_problem(base_folder)
+        loading_code = _format_loading_code(saved, f"folder/{_BASE_FOLDER}", {}, with_peft=True)
     if problem:
         raise UsageError(f"if its library loads the folder, {problem}")
 
-    _write_card(saved, usage)
+    _write_card(saved, loading_code)
 
 
 def _check_on_named_base(saved: SavedModel, find_problem: Callable[..., str | None]) -> dict[str, Any]:
-    """Check the adapter on the base that it names, and return the options with which that base must be loaded."""
+    """Check the adapter on the pretrained base that it names. Return the options that load this base correctly.
+
+    If the base needs the task's own configuration and the folder has no base, that configuration is saved in a
+    subfolder. Raise UsageError if the outputs differ even with it.
+    """
     options = {**saved.options, "revision": getattr(saved.config, REVISION, None)}
     if not saved.base_files and not find_problem(saved.name, **options):
         return options
@@ -255,42 +264,48 @@ def _check_on_named_base(saved: SavedModel, find_problem: Callable[..., str | No
 
 
 def _load(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> tuple[Any, list[str]]:
-    """Return a model, and the names of the tensors that no file has."""
-    model, drawn = load_checkpoint(saved.kind, name, **copy.deepcopy(options))
-    if not with_peft:
-        return model, drawn
+    """Load the checkpoint ``name``, and with ``with_peft`` also the saved adapter on top of it.
 
-    words = getattr(saved.config, "vocab_size", None)
-    if getattr(model.config, "vocab_size", None) != words:  # peft has saved the new embeddings
-        model.resize_token_embeddings(words, mean_resizing=False)
+    Return the model, and the names of the tensors that the loader drew at random because no file has them.
+    """
+    model, random_tensors = load_checkpoint(saved.kind, name, **copy.deepcopy(options))
+    if not with_peft:
+        return model, random_tensors
+
+    vocab_size = getattr(saved.config, "vocab_size", None)
+    if getattr(model.config, "vocab_size", None) != vocab_size:  # peft has saved the new embeddings
+        model.resize_token_embeddings(vocab_size, mean_resizing=False)
 
     peft = import_library("peft")
-    is_trainable = peft.PeftConfig.from_pretrained(saved.directory).peft_type == "ADALORA"  # or it takes no labels
-    adapted = peft.PeftModel.from_pretrained(model, str(saved.directory), is_trainable=is_trainable)
-    replaced = getattr(adapted.active_peft_config, "modules_to_save", None) or ()
-    return adapted, [tensor for tensor in drawn if not any(f"{each}." in tensor for each in replaced)]
+    # An AdaLoRA model takes no labels unless it is loaded as trainable.
+    is_trainable = peft.PeftConfig.from_pretrained(saved.directory).peft_type == "ADALORA"
+    peft_model = peft.PeftModel.from_pretrained(model, str(saved.directory), is_trainable=is_trainable)
+    adapter_modules = getattr(peft_model.active_peft_config, "modules_to_save", None) or ()
+    return peft_model, [
+        tensor for tensor in random_tensors if not any(f"{module_name}." in tensor for module_name in adapter_modules)
+    ]
 
 
 def _find_problem(load: Callable[[], tuple[Any, list[str]]], run: Run, expected: Behaviour) -> str | None:
     """Return why the model from ``load`` fails or has other outputs, or None."""
     try:
         with quietly(), own_randomness(CHECK_SEED):
-            loaded, drawn = load()
-            difference = expected.describe_difference(observe(loaded, run))
+            model, random_tensors = load()
+            difference = expected.describe_difference(observe(model, run))
     except Exception as error:  # the library, or the user's own model, may raise anything
         return f"it fails ({error if isinstance(error, FlobcError) else describe_origin(error)})"
 
-    is_large = has_large_base(loaded)
-    del loaded
+    is_large = has_large_base(model)
+    del model
     if is_large:
         free_modules()
 
-    if difference and drawn:
-        return f"{difference} (the loader draws {', '.join(drawn[:4])} at random)"
+    if difference and random_tensors:
+        return f"{difference} (the loader draws {', '.join(random_tensors[:4])} at random)"
     return difference
 
 
-def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> str:
+def _format_loading_code(saved: SavedModel, name: str, options: dict[str, Any], *, with_peft: bool) -> str:
     """Return the lines of Python that load the model, for its card."""
     arguments = [json.dumps(name)]
     for key, value in options.items():
@@ -310,19 +325,20 @@ def _show_loading(saved: SavedModel, name: str, options: dict[str, Any], *, with
     return "\n".join(lines)
 
 
-def _write_card(saved: SavedModel, usage: str) -> None:
+def _write_card(saved: SavedModel, loading_code: str) -> None:
     """Write the metadata of the model card, and its section about the base model."""
-    library = "peft" if "PeftModel" in usage else "transformers"
+    library = "peft" if "PeftModel" in loading_code else "transformers"
     metadata = ["---", f"library_name: {library}"]
     if getattr(saved.config, REVISION, None) is not None:  # the base is on the hub
         metadata.append(f"base_model: {saved.name}")
     metadata += ["tags: [flobc]", "---"]
 
-    origin = _describe_base(saved)
-    trained = "An adapter of peft was trained." if saved.has_adapter else "There is no adapter."
+    base_description = _describe_base(saved)
+    adapter_sentence = "An adapter of peft was trained." if saved.has_adapter else "There is no adapter."
     text = (
-        f"## Base model\n\nThe base model is {origin}. {trained} The export loaded this folder as follows, and got the "
-        f"outputs of the chain's model. Other ways may give other outputs.\n\n```python\n{usage}\n```"
+        f"## Base model\n\nThe base model is {base_description}. {adapter_sentence} The export loaded this folder "
+        "as follows, and got the outputs of the chain's model. Other ways may give other outputs."
+        f"\n\n```python\n{loading_code}\n```"
     )
     if Path(saved.name).is_absolute() and saved.has_adapter:
         text += (

@@ -19,7 +19,7 @@ from flobc.learning.user_code.references import find_references
 
 REVISION = "base_model_revision"
 """The field of a model's configuration in which FLoBC records the commit of the pretrained model."""
-_used: ContextVar[list[Any]] = ContextVar("tokenizers")
+_used_tokenizers: ContextVar[list[Any]] = ContextVar("tokenizers")
 
 
 @explaining_missing_extras()
@@ -35,24 +35,24 @@ def import_library(name: str) -> Any:
 @contextmanager
 def quietly() -> Iterator[None]:
     """Context manager: hide the progress bars, load reports and warnings of transformers and peft."""
-    library = import_library("transformers").logging
-    hub = import_library("huggingface_hub").logging
-    library_level = library.get_verbosity()
-    hub_level = hub.get_verbosity()
-    has_bars = library.is_progress_bar_enabled()
+    transformers_logging = import_library("transformers").logging
+    hub_logging = import_library("huggingface_hub").logging
+    transformers_level = transformers_logging.get_verbosity()
+    hub_level = hub_logging.get_verbosity()
+    has_bars = transformers_logging.is_progress_bar_enabled()
 
-    library.set_verbosity_error()
-    hub.set_verbosity_error()
-    library.disable_progress_bar()
+    transformers_logging.set_verbosity_error()
+    hub_logging.set_verbosity_error()
+    transformers_logging.disable_progress_bar()
     try:
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", module="peft")
             yield
     finally:
-        library.set_verbosity(library_level)
-        hub.set_verbosity(hub_level)
+        transformers_logging.set_verbosity(transformers_level)
+        hub_logging.set_verbosity(hub_level)
         if has_bars:
-            library.enable_progress_bar()
+            transformers_logging.enable_progress_bar()
 
 
 def load_files(loader: Any, name: str, **options: Any) -> Any:
@@ -169,31 +169,40 @@ def find_tokenizer(*functions: Any) -> Any:
     library = import_library("transformers")
     references = find_references(*functions)
 
-    # By module first, because importing the classes of processors takes a second.
+    # Filter by the name of the module first, because importing the classes of processors takes a second.
     values = [value for _, value in references.values if type(value).__module__.startswith("transformers.")]
-    tokenizers = [each for each in values if isinstance(each, library.PreTrainedTokenizerBase)]
-    processors = [each for each in values if "Processor" in type(each).__name__ and hasattr(each, "save_pretrained")]
-    found = processors or tokenizers
+    tokenizers = [candidate for candidate in values if isinstance(candidate, library.PreTrainedTokenizerBase)]
+    processors = [
+        candidate
+        for candidate in values
+        if "Processor" in type(candidate).__name__ and hasattr(candidate, "save_pretrained")
+    ]
+    candidates = processors or tokenizers
 
-    is_changed = references.names & {"add_tokens", "add_special_tokens", "chat_template", "train_new_from_iterator"}
-    if len(found) > 1 or (is_changed and not found):
+    changes_tokenizer = references.names & {
+        "add_tokens",
+        "add_special_tokens",
+        "chat_template",
+        "train_new_from_iterator",
+    }
+    if len(candidates) > 1 or (changes_tokenizer and not candidates):
         raise UsageError(
             "The task changes a tokenizer inside a function, or uses several, so an export might get the wrong one; "
             "pass the model's tokenizer to the task as tokenizer=."
         )
-    return found[0] if found else None
+    return candidates[0] if candidates else None
 
 
 @contextmanager
 def recording_tokenizers() -> Iterator[list[Any]]:
     """Context manager: yield a list that gets each tokenizer of :func:`note_tokenizer`."""
-    token = _used.set([])
+    token = _used_tokenizers.set([])
     try:
-        yield _used.get()
+        yield _used_tokenizers.get()
     finally:
-        _used.reset(token)
+        _used_tokenizers.reset(token)
 
 
 def note_tokenizer(tokenizer: Any) -> None:
     """Record that a task's loader uses this tokenizer."""
-    _used.get([]).append(tokenizer)
+    _used_tokenizers.get([]).append(tokenizer)

@@ -37,7 +37,7 @@ from flobc.learning.frameworks.pytorch.objectives import (
 
 _ROUNDING = 1e-4
 """A long sum of float32 numbers is exact to about this share."""
-_TORCH: tuple[tuple[type[nn.Module], Measure, Answers], ...] = (
+_TORCH_LOSSES: tuple[tuple[type[nn.Module], Measure, Answers], ...] = (
     (nn.CrossEntropyLoss, functional.cross_entropy, "classes"),
     (nn.NLLLoss, functional.nll_loss, "classes"),
     (nn.BCEWithLogitsLoss, functional.binary_cross_entropy_with_logits, "flags"),
@@ -48,9 +48,9 @@ _TORCH: tuple[tuple[type[nn.Module], Measure, Answers], ...] = (
     (nn.SmoothL1Loss, functional.smooth_l1_loss, "numbers"),
     (nn.HuberLoss, functional.huber_loss, "numbers"),
 )
-_OVERLAPS = ("DiceLoss", "GeneralizedDiceLoss", "TverskyLoss")
+_OVERLAP_LOSSES = ("DiceLoss", "GeneralizedDiceLoss", "TverskyLoss")
 """Without an activation, these MONAI losses take probabilities."""
-_LABELS_AT: dict[object, int | None] = {
+_LABEL_POSITIONS: dict[object, int | None] = {
     nn.GaussianNLLLoss: 1,
     nn.MarginRankingLoss: 2,
     nn.CosineEmbeddingLoss: 2,
@@ -96,6 +96,7 @@ class GivenLoss:
         return plain if inspect.isroutine(plain) else type(plain)
 
     def _list_arguments(self, outputs: Any, labels: Labels) -> list[Any]:
+        """Return the positional arguments for the user's loss, in the order and the shapes that it expects."""
         if self.function is not None and self.answers == "classes":
             return [find_scores(outputs), require_tensor(labels)]
         if self.function is not None:
@@ -103,15 +104,15 @@ class GivenLoss:
             outputs = fit_numbers(outputs, labels)  # torch would compare (N, 1) with (N,) as N x N pairs
             return [outputs, labels if labels.is_floating_point() else labels.to(outputs.dtype)]
 
-        if self.definition not in _LABELS_AT or not isinstance(outputs, tuple | list):
+        if self.definition not in _LABEL_POSITIONS or not isinstance(outputs, tuple | list):
             return [outputs, unwrap_labels(labels)]
 
-        place = _LABELS_AT[self.definition]
-        if place is None:
+        label_position = _LABEL_POSITIONS[self.definition]
+        if label_position is None:
             return list(outputs)
         labels = require_tensor(labels)
-        fitted = labels.reshape_as(outputs[0]) if has_same_layout(outputs[0], labels) else labels
-        return [*outputs[:place], fitted, *outputs[place:]]
+        reshaped_labels = labels.reshape_as(outputs[0]) if has_same_layout(outputs[0], labels) else labels
+        return [*outputs[:label_position], reshaped_labels, *outputs[label_position:]]
 
     def __call__(self, outputs: Any, labels: Labels) -> Tensor:
         """Return the loss of a batch as one number.
@@ -139,34 +140,34 @@ def build_objective(loss: str | Measure | Objective) -> Objective:
     if isinstance(loss, str) and loss in OBJECTIVES:
         return OBJECTIVES[loss]
 
-    given = _require_loss(loss.loss if isinstance(loss, Objective) else loss)
-    objective = loss if isinstance(loss, Objective) else Objective(given)
-    known = _recognise(given)
+    loss_function = _require_loss(loss.loss if isinstance(loss, Objective) else loss)
+    objective = loss if isinstance(loss, Objective) else Objective(loss_function)
+    recognised_loss = _recognise(loss_function)
 
-    if known.definition in (nn.PoissonNLLLoss, functional.poisson_nll_loss) and objective.select is None:
-        select = _select_rates if known.options.get("log_input", True) else None
+    if recognised_loss.definition in (nn.PoissonNLLLoss, functional.poisson_nll_loss) and objective.select is None:
+        select = _select_rates if recognised_loss.options.get("log_input", True) else None
         objective = replace(objective, answers="numbers", select=select)
 
     answers = objective.answers
     if answers is None and objective.select is None:  # what ``select`` returns may mean something else
-        answers = known.answers
-    return replace(objective, loss=known, answers=answers)
+        answers = recognised_loss.answers
+    return replace(objective, loss=recognised_loss, answers=answers)
 
 
-def _require_loss(given: str | Measure) -> Measure:
-    if isinstance(given, type):
-        raise UsageError(f"The loss is the class {given.__name__}; give an object of it: {given.__name__}().")
-    if not callable(given):
+def _require_loss(loss: str | Measure) -> Measure:
+    if isinstance(loss, type):
+        raise UsageError(f"The loss is the class {loss.__name__}; give an object of it: {loss.__name__}().")
+    if not callable(loss):
         raise UsageError(
             f"The loss must be one of {', '.join(sorted(OBJECTIVES))}, a loss object, a function or an Objective, "
-            f"not {given!r}."
+            f"not {loss!r}."
         )
-    if isinstance(given, nn.Module) and any(each.requires_grad for each in given.parameters()):
+    if isinstance(loss, nn.Module) and any(parameter.requires_grad for parameter in loss.parameters()):
         raise UsageError(
-            f"The loss {type(given).__name__} has parameters, but only the model's are trained; move them into the "
+            f"The loss {type(loss).__name__} has parameters, but only the model's are trained; move them into the "
             "model, or freeze them with requires_grad_(False)."
         )
-    return given
+    return loss
 
 
 def _select_rates(outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
@@ -177,22 +178,30 @@ def is_overlap(objective: Objective) -> bool:
     """Return whether the loss is or contains one of MONAI's that measure the overlap of masks."""
     given = get_given(objective)
     parts = given.given.modules() if given.answers and isinstance(given.given, nn.Module) else ()
-    return any(type(part).__name__ in _OVERLAPS for part in parts)
+    return any(type(part).__name__ in _OVERLAP_LOSSES for part in parts)
 
 
-def _recognise(given: Measure) -> GivenLoss:
-    plain = given.func if isinstance(given, partial) else given
-    for kind, function, answers in _TORCH:
-        if type(plain) is kind or plain is function:  # a subclass may read its arguments in another way
-            return GivenLoss(given, answers, function)
-    if isinstance(given, nn.Module) and type(given).__module__.startswith("monai.losses"):
-        return GivenLoss(given, _read_monai_options(given))
-    if any(str(getattr(each, "__module__", "")).startswith("keras.") for each in (plain, *type(plain).__mro__)):
+def _recognise(loss: Measure) -> GivenLoss:
+    """Return the loss with what torch or MONAI defines about it. Raise UsageError for a Keras loss."""
+    unwrapped_loss = loss.func if isinstance(loss, partial) else loss
+    for loss_class, function, answers in _TORCH_LOSSES:
+        if (
+            type(unwrapped_loss) is loss_class or unwrapped_loss is function
+        ):  # a subclass may read its arguments in another way
+            return GivenLoss(loss, answers, function)
+    if isinstance(loss, nn.Module) and type(loss).__module__.startswith("monai.losses"):
+        return GivenLoss(loss, _read_monai_options(loss))
+    if any(
+        str(getattr(definition, "__module__", "")).startswith("keras.")
+        for definition in (unwrapped_loss, *type(unwrapped_loss).__mro__)
+    ):
         raise UsageError(NO_KERAS)  # its losses take the labels first
-    return GivenLoss(given, None)
+    return GivenLoss(loss, None)
 
 
 def _read_monai_options(loss: nn.Module) -> Answers | None:
+    """Return what a MONAI loss takes the model's outputs for, judging by its options, or None if that is unclear."""
+
     def is_set(option: str) -> bool:
         return any(getattr(part, option, False) for part in loss.modules())  # DiceCELoss holds a DiceLoss
 
@@ -200,7 +209,7 @@ def _read_monai_options(loss: nn.Module) -> Answers | None:
         return "classes"
     if is_set("sigmoid") or type(loss).__name__ == "FocalLoss":
         return None if is_set("to_onehot_y") else "flags"
-    if type(loss).__name__ in _OVERLAPS and not is_set("other_act"):
+    if type(loss).__name__ in _OVERLAP_LOSSES and not is_set("other_act"):
         return "class_probabilities" if is_set("to_onehot_y") else "flag_probabilities"
     return None
 
@@ -217,40 +226,46 @@ def get_ignored(objective: Objective) -> int:
 
 
 def note_reduction(objective: Objective, outputs: Any, labels: Labels) -> Objective:
-    """Return the objective, marked as a sum if its unknown loss doubles when each example occurs twice."""
-    given = objective.loss
-    if isinstance(given, GivenLoss) and given.answers is None:
+    """Return the objective, marked with ``is_sum`` if its loss adds up the examples instead of averaging them.
+
+    Only a loss that FLoBC does not recognise is tested. It counts as a sum if repeating the batch doubles its value.
+    """
+    given_loss = objective.loss
+    if isinstance(given_loss, GivenLoss) and given_loss.answers is None:
         # A loss may refuse a made-up batch, and outputs may be objects that cannot be joined.
         with suppress(RuntimeError, ValueError, TypeError, LookupError, AttributeError, AssertionError):
-            once = given(outputs, labels)
-            twice = given(*join_batches([(outputs, labels)] * 2))
-            if abs(twice / once - 2) < _ROUNDING:
-                return replace(objective, loss=replace(given, is_sum=True))
+            batch_loss = given_loss(outputs, labels)
+            repeated_batch_loss = given_loss(*join_batches([(outputs, labels)] * 2))
+            if abs(repeated_batch_loss / batch_loss - 2) < _ROUNDING:
+                return replace(objective, loss=replace(given_loss, is_sum=True))
     return objective
 
 
 def weigh_batch(objective: Objective, outputs: Any, labels: Labels) -> tuple[float, float]:
-    """Return the factor that turns a batch's loss into a sum, and the batch's part of the divisor of all such sums.
+    """Return a factor and a weight, with which the losses of batches combine into the mean loss of a data set.
 
-    With these, the mean loss of a data set does not depend on how it is divided into batches.
+    That mean is ``sum(factor * loss) / sum(weight)``, however the data set is divided into batches. For a loss that
+    averages, both are the number by which it has divided.
     """
-    given = get_given(objective)
-    options = given.options
-    if given.is_sum or options.get("reduction") == "sum":
+    given_loss = get_given(objective)
+    options = given_loss.options
+    if given_loss.is_sum or options.get("reduction") == "sum":
         return 1, len(labels)
     if options.get("reduction") == "none":
         return len(labels), len(labels)
 
-    count: float
+    divisor: float
     if isinstance(labels, NestedLabels):
-        count = len(labels)
+        divisor = len(labels)
     elif objective.feeds_labels and predicts_next_token(outputs, labels):
-        count = count_answers(labels[:, 1:])
+        divisor = count_answers(labels[:, 1:])
     elif labels.is_floating_point() or objective.answers == "numbers":
-        count = len(labels)
-    elif given.answers == "classes" and given.function is not None and options.get("weight") is not None:
-        known = labels[labels != get_ignored(objective)]
-        count = float(options["weight"].to(labels.device)[known].sum())  # torch divides by the sum of the weights
+        divisor = len(labels)
+    elif given_loss.answers == "classes" and given_loss.function is not None and options.get("weight") is not None:
+        known_labels = labels[labels != get_ignored(objective)]
+        divisor = float(
+            options["weight"].to(labels.device)[known_labels].sum()
+        )  # torch divides by the sum of the weights
     else:
-        count = count_answers(labels, get_ignored(objective))
-    return count, count
+        divisor = count_answers(labels, get_ignored(objective))
+    return divisor, divisor

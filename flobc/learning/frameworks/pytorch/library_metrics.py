@@ -33,14 +33,16 @@ def unwrap(metric: Any) -> Any:
 
 def find_origin(metric: Any) -> str:
     """Return the full name of the library's function or class in lower case, or an empty text for the user's own."""
-    plain = unwrap(metric)
-    definitions: Sequence[Any] = [plain] if inspect.isfunction(plain) else type(plain).__mro__
-    for each in definitions:
-        module = each.__module__ or ""
+    unwrapped_metric = unwrap(metric)
+    definitions: Sequence[Any] = (
+        [unwrapped_metric] if inspect.isfunction(unwrapped_metric) else type(unwrapped_metric).__mro__
+    )
+    for definition in definitions:
+        module = definition.__module__ or ""
         # Base classes say nothing about the inputs, and a loss takes the outputs as they are.
-        is_general = module in ("torchmetrics.metric", "monai.metrics.metric", "monai.metrics.loss_metric")
-        if module.startswith(("sklearn.", "torchmetrics.", "monai.metrics.")) and not is_general:
-            return f"{module}.{each.__name__}".lower()
+        is_base_class = module in ("torchmetrics.metric", "monai.metrics.metric", "monai.metrics.loss_metric")
+        if module.startswith(("sklearn.", "torchmetrics.", "monai.metrics.")) and not is_base_class:
+            return f"{module}.{definition.__name__}".lower()
     return ""
 
 
@@ -69,9 +71,9 @@ def find_direction(metric: Any) -> bool | None:
     """Return whether higher values of a metric are better, or None if neither it nor its library says so."""
     if isinstance(metric, str):
         return metric not in ("loss", "perplexity")  # scikit-learn's scorers negate errors
-    declared = getattr(metric, "higher_is_better", getattr(unwrap(metric), "higher_is_better", None))
-    if declared is not None:
-        return bool(declared)
+    declared_direction = getattr(metric, "higher_is_better", getattr(unwrap(metric), "higher_is_better", None))
+    if declared_direction is not None:
+        return bool(declared_direction)
 
     module, _, name = find_origin(metric).rpartition(".")
     if module.startswith("sklearn.") and name.endswith(("score", "scorer")):
@@ -124,9 +126,10 @@ def _choose_answers(metric: Any, parameter: str, rows: Predictions) -> Tensor:
         return rows.decisions
 
     probabilities = rows.probabilities[:, 1] if is_binary else rows.probabilities
-    # Unlike the others, these two take the probability of the class that pos_label names.
-    wants_first = _get_option(metric, "pos_label") == 0 and re.search("precision|brier", find_origin(metric))
-    return 1 - probabilities if wants_first else probabilities
+    # Unlike other metrics, average precision and the Brier score take the probability of the class that pos_label
+    # names.
+    wants_class_zero = _get_option(metric, "pos_label") == 0 and re.search("precision|brier", find_origin(metric))
+    return 1 - probabilities if wants_class_zero else probabilities
 
 
 def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]:
@@ -136,11 +139,14 @@ def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]
         return _build_monai_inputs(origin, predictions)
 
     if ".segmentation." in origin:
-        found, wanted = _build_masks(predictions)
-        if found.shape[1] == 1 and _get_option(metric, "num_classes") != 1:
-            found, wanted = (torch.cat([1 - each, each], 1) for each in (found, wanted))
-        is_index = _get_option(metric, "input_format") == "index"
-        return (found.argmax(1), wanted.argmax(1)) if is_index else (found, wanted)
+        predicted_masks, true_masks = _build_masks(predictions)
+        # A single mask becomes two classes, background and foreground, unless the metric expects one.
+        if predicted_masks.shape[1] == 1 and _get_option(metric, "num_classes") != 1:
+            predicted_masks, true_masks = (torch.cat([1 - masks, masks], 1) for masks in (predicted_masks, true_masks))
+        takes_class_numbers = _get_option(metric, "input_format") == "index"
+        return (
+            (predicted_masks.argmax(1), true_masks.argmax(1)) if takes_class_numbers else (predicted_masks, true_masks)
+        )
 
     if origin.endswith(".perplexity"):
         rows = predictions.flatten()
@@ -149,37 +155,49 @@ def build_inputs(metric: Any, predictions: Predictions) -> tuple[Tensor, Tensor]
 
 
 def _build_torchmetrics_inputs(metric: Any, name: str, predictions: Predictions) -> tuple[Tensor, Tensor]:
+    """Return probabilities (or numbers) and labels in the shapes that a torchmetrics metric expects.
+
+    ``name`` is the metric's full name and its ``task`` option, which show whether it is binary or multiclass.
+    """
     if predictions.kind == "numbers" and ".classification." in name:  # it would take some batches for logits
         raise ValueError(f"it needs classes or flags, but the loss is one for numbers; {DECLARE}")
 
-    ignored = _get_option(metric, "ignore_index")
-    if ignored is None and not predictions.known.all():
+    ignore_index = _get_option(metric, "ignore_index")
+    if ignore_index is None and not predictions.known.all():
         predictions = _drop_unknown(predictions)
-    labels = predictions.targets if ignored is None else predictions.targets.masked_fill(~predictions.known, ignored)
+    labels = (
+        predictions.targets
+        if ignore_index is None
+        else predictions.targets.masked_fill(~predictions.known, ignore_index)
+    )
 
     # Never logits: torchmetrics would take a batch of logits between 0 and 1 for probabilities.
-    given = predictions.probabilities
+    probabilities = predictions.probabilities
     if predictions.kind == "classes":
-        is_binary = "binary" in name and given.shape[1] == 2
-        return (given[:, 1] if is_binary else given), labels
+        is_binary = "binary" in name and probabilities.shape[1] == 2
+        return (probabilities[:, 1] if is_binary else probabilities), labels
     if predictions.kind == "flags" and "multiclass" in name:
-        if given.shape[1] > 1:
+        if probabilities.shape[1] > 1:
             raise ValueError("the model predicts several yes-or-no labels, so use a multilabel metric")
-        return torch.cat([1 - given, given], 1), labels[:, 0]
-    return _squeeze(given).contiguous(), _squeeze(labels).contiguous()
+        return torch.cat([1 - probabilities, probabilities], 1), labels[:, 0]
+    return _squeeze(probabilities).contiguous(), _squeeze(labels).contiguous()
 
 
 def _build_monai_inputs(origin: str, predictions: Predictions) -> tuple[Tensor, Tensor]:
+    """Return predictions and labels for the MONAI metric with the full name ``origin``.
+
+    Most metrics get masks of 0 and 1; those in ``_TAKES_PROBABILITIES`` get probabilities or numbers.
+    """
     if not _TAKES_PROBABILITIES.match(origin):
-        if "confusion" in origin and not predictions.known.all():  # they would count as true negatives
+        if "confusion" in origin and not predictions.known.all():  # unknown labels would count as true negatives
             predictions = _drop_unknown(predictions)
-        found, wanted = _build_masks(predictions)
-        return found.float(), wanted.float()
+        predicted_masks, targets = _build_masks(predictions)
+        return predicted_masks.float(), targets.float()
 
     if re.search("rocauc|precision", origin) or not predictions.known.all():
         predictions = _drop_unknown(predictions)
-    wanted = predictions.labels if predictions.kind == "numbers" else _build_masks(predictions)[1]
-    return predictions.probabilities, wanted.float()
+    targets = predictions.labels if predictions.kind == "numbers" else _build_masks(predictions)[1]
+    return predictions.probabilities, targets.float()
 
 
 def _build_masks(predictions: Predictions) -> tuple[Tensor, Tensor]:

@@ -27,7 +27,8 @@ class LinearSgd:
 
     def __init__(self, module: nn.Module) -> None:
         self._module = module
-        # By the prefix of their tensors' names. A subclass, or a replaced ``forward``, may compute anything.
+        # The plain linear layers, by the prefix of their tensors' names. A subclass, or a layer with a replaced
+        # ``forward``, is left out because it may compute anything.
         self._layers = {
             f"{name}." if name else "": layer
             for name, layer in module.named_modules()
@@ -36,8 +37,10 @@ class LinearSgd:
 
     def fits(self, names: Collection[str], features: Tensor, labels: Tensor, loss: Measure) -> bool:
         """Return whether the tensors ``names`` serve only in linear layers, each of which gets one row per example."""
-        own = {prefix + name for prefix, layer in self._layers.items() for name, _ in layer.named_parameters()}
-        if own != set(names) or not all(isinstance(layer.weight, nn.Parameter) for layer in self._layers.values()):
+        linear_names = {prefix + name for prefix, layer in self._layers.items() for name, _ in layer.named_parameters()}
+        if linear_names != set(names) or not all(
+            isinstance(layer.weight, nn.Parameter) for layer in self._layers.values()
+        ):
             return False
 
         calls: list[tuple[str, tuple[int, ...]]] = []
@@ -48,6 +51,7 @@ class LinearSgd:
             return nn.functional.linear(input, layer.weight.detach(), bias)
 
         self._module.train()
+        # The linear layers now hide their weights from autograd. A loss that still has a gradient uses them elsewhere.
         with self._replacing_layers(hide_weights):
             has_other_uses = loss(self._module(features), labels).requires_grad
         one_call_each = [(prefix, (len(features),)) for prefix in self._layers]
@@ -69,17 +73,18 @@ class LinearSgd:
         Raises:
             ValueError: The module uses its layers in another way than ``fits`` saw. torch may raise RuntimeError then.
         """
-        zeros = {
+        # Each layer adds these zeros to its output, so their gradient is the gradient of that output.
+        output_offsets = {
             prefix: weights[f"{prefix}weight"].new_zeros((*features.shape[:2], layer.out_features), requires_grad=True)
             for prefix, layer in self._layers.items()
         }
         self._module.train()
-        outputs, inputs = vmap(self._forward)(weights, zeros, features)
+        outputs, layer_inputs = vmap(self._forward)(weights, output_offsets, features)
         losses = compute_stack_losses(loss, outputs, labels)
 
-        gradients = torch.autograd.grad(losses.sum(), list(zeros.values()))
-        for prefix, gradient in zip(zeros, gradients, strict=True):
-            weights[f"{prefix}weight"].baddbmm_(gradient.mT, inputs[prefix], alpha=-rate)
+        output_gradients = torch.autograd.grad(losses.sum(), list(output_offsets.values()))
+        for prefix, gradient in zip(output_offsets, output_gradients, strict=True):
+            weights[f"{prefix}weight"].baddbmm_(gradient.mT, layer_inputs[prefix], alpha=-rate)
             bias = weights.get(f"{prefix}bias")
             if bias is not None:
                 bias.add_(gradient.sum(1), alpha=-rate)

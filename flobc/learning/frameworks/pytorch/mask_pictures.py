@@ -32,10 +32,11 @@ def build_mask_picture(objective: Objective, inputs: object, predictions: Predic
         image = inputs[0, 0].cpu().float()
     image = (255 * (image - image.min()) / (image.max() - image.min())).nan_to_num()
 
-    layers = torch.cat([image[None], masks]).to(torch.uint8)
-    while layers.dim() > 3:
-        areas = layers[1].flatten(0, -2).count_nonzero(0)
-        layers = layers[..., int(areas.argmax())]
+    panels = torch.cat([image[None], masks]).to(torch.uint8)
+    # Reduce a volume to the slice with the largest true mask.
+    while panels.dim() > 3:
+        areas = panels[1].flatten(0, -2).count_nonzero(0)
+        panels = panels[..., int(areas.argmax())]
 
-    step = math.ceil(max(layers.shape[1:]) / _LARGEST_SIDE)
-    return layers[:, ::step, ::step].numpy()
+    stride = math.ceil(max(panels.shape[1:]) / _LARGEST_SIDE)
+    return panels[:, ::stride, ::stride].numpy()

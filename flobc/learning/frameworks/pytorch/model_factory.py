@@ -47,7 +47,7 @@ NO_KERAS = (
     "validation=(x_val, y_val))], and use KERAS_BACKEND=torch flobc run script:FILE (`flobc docs scripts`)."
 )
 _KERAS_TABLE = re.compile(r"weights\.\d+\.(embeddings|lora_embeddings_a)")
-_POSITIONS = re.compile(r"position_emb|embed_positions|pos_emb|\bwpe\b|token_type|relative_attention")
+_POSITION_EMBEDDINGS = re.compile(r"position_emb|embed_positions|pos_emb|\bwpe\b|token_type|relative_attention")
 """Embeddings with these names have a row for each place in a text or image, not for each word."""
 _LARGE_BASE = 1 << 22
 """With fewer frozen numbers, a copy takes at most 16 MiB, which hardly shows beside torch."""
@@ -67,65 +67,72 @@ class ModelFactory:
         self._builder = builder
         self._dry_run = dry_run
 
-        self._first: weakref.ref[nn.Module] | None = None  # shows whether the builder returns one module again
-        self._pattern: nn.Module | None = None  # that module, of which all later ones are copies
-        self._base: nn.Module | None = None  # the module of seed 0, whose frozen parameters its copies share
+        self._first_module: weakref.ref[nn.Module] | None = None  # to see if the builder returns it again
+        self._singleton: nn.Module | None = None  # the builder's module, if it always returns the same one
+        self._template: nn.Module | None = None  # the module of seed 0; copies share its frozen parameters
         self._may_share: bool | None = None  # unknown until a module was built
-        self._is_large = False
+        self._has_large_frozen_base = False
 
     def build(self, seed: int, dry_run: DryRun | None = None) -> nn.Module:
-        """Return a module like :meth:`build_anew`, whose frozen parameters the caller must not write to."""
-        base = self._base
-        if seed or base is None:
+        """Return a module whose initial values come from ``seed``. The caller must not write to its frozen parameters.
+
+        If the model has a large frozen base, the module of seed 0 is built once and kept as a template. Later calls
+        with the seed 0 return copies that share its frozen parameters. In all other cases this calls
+        :meth:`build_anew`.
+        """
+        template = self._template
+        if seed != 0 or template is None:
             module = self.build_anew(seed, dry_run, shares=bool(self._may_share))
             if self._may_share is None:
-                self._may_share = self._is_large and _can_copy(module)
-            if seed or not self._may_share:
+                self._may_share = self._has_large_frozen_base and _can_share_frozen_base(module)
+            if seed != 0 or not self._may_share:
                 return module
-            base = place_module(module)
-            self._base = base
+            template = place_module(module)
+            self._template = template
 
-        copied: nn.Module = copy_sharing_frozen(base)
-        return copied
+        module_copy: nn.Module = copy_sharing_frozen(template)
+        return module_copy
 
     def release(self) -> None:
-        """Free the frozen base, unless modules still use it. The next module is built again."""
-        self._base = None
-        if self._is_large:
+        """Drop the template module, and free its frozen base unless other modules still use it."""
+        self._template = None
+        if self._has_large_frozen_base:
             free_modules()
-        self._is_large = False  # nothing is left to free until the next module is built
+        self._has_large_frozen_base = False  # nothing is left to free until the next module is built
 
     def stop_sharing(self, written: Collection[str]) -> None:
-        """Build each module again from now on, if a shared parameter is among the tensors that training has written."""
-        if self._base is not None and any(name in written for name, _ in self._base.named_parameters()):
+        """Stop sharing frozen parameters if training changes one of them. ``written`` names the changed tensors."""
+        if self._template is not None and any(name in written for name, _ in self._template.named_parameters()):
             self._may_share = False
-            self._base = None
+            self._template = None
 
     def build_anew(self, seed: int, dry_run: DryRun | None = None, *, shares: bool = False) -> nn.Module:
-        """Build a module, after freeing the shared base.
+        """Build a module without the template. The template is dropped first, to free its frozen base.
 
         Args:
             seed: The seed of the default generators while the builder runs.
             dry_run: Replaces the default way to size lazy layers.
-            shares: Whether the copy of a builder's only module may share its frozen parameters.
+            shares: Only for a builder that always returns the same module, of which this method then returns a copy:
+                whether that copy may share the frozen parameters with the original.
 
         Raises:
             UsageError: The builder fails, or returns nothing that a task can train.
         """
         self.release()
-        seeded = len(list_torch_generators())
+        num_seeded_generators = len(list_torch_generators())
         module = self._build(seed, dry_run, shares=shares)
-        if len(list_torch_generators()) > seeded:  # the builder has started CUDA, whose generators had no seed
-            del module
+        # If there are more generators now, the builder has started CUDA, whose generators had no seed. Build again.
+        if len(list_torch_generators()) > num_seeded_generators:
+            del module  # so that two modules are not in memory at once
             module = self._build(seed, dry_run, shares=shares)
 
         validate_single_rank(module)
-        self._is_large = has_large_base(module)
-        self._prepare_quantized(module)
+        self._has_large_frozen_base = has_large_base(module)
+        self._check_and_prepare_quantized_layers(module)
         return module
 
-    def _prepare_quantized(self, module: nn.Module) -> None:
-        """Refuse the layers of bitsandbytes that have 8 bits, and keep the others fit for training."""
+    def _check_and_prepare_quantized_layers(self, module: nn.Module) -> None:
+        """Keep the quantized layers of bitsandbytes trainable, and raise UsageError if a layer has 8 bits."""
         for layer in module.modules():
             if type(layer).__name__ == "Linear8bitLt":  # its state dict has tensors that are no parameters or buffers
                 raise UsageError(
@@ -137,23 +144,28 @@ class ModelFactory:
                 cast(Any, layer).support_avx512bf16_for_cpu = False
 
     def _build(self, seed: int, dry_run: DryRun | None, *, shares: bool) -> nn.Module:
+        """Call the builder with seeded generators, and size the lazy layers. The arguments are as in ``build_anew``.
+
+        If the builder turns out to return the same module each time, return a copy of that module.
+        """
         # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
         with own_randomness(seed), limited_threads():
-            if self._pattern is not None:
-                return self._copy(self._pattern, shares=shares)
+            if self._singleton is not None:
+                return self._copy(self._singleton, shares=shares)
 
             module = self._call_builder()
             if any(is_lazy(tensor) for tensor in itertools.chain(module.parameters(), module.buffers())):
                 (dry_run or self._dry_run)(module)
 
-            if self._first is None:
-                self._first = weakref.ref(module)
-            elif self._first() is module:
-                self._pattern = module  # the builder returns the same module each time
+            if self._first_module is None:
+                self._first_module = weakref.ref(module)
+            elif self._first_module() is module:
+                self._singleton = module  # the builder returns the same module each time
                 return self._copy(module, shares=shares)
         return module
 
     def _call_builder(self) -> nn.Module:
+        """Return the module of the user's builder. Raise UsageError if it fails or returns no plain torch module."""
         try:
             module: object = self._builder()
         except FlobcError:
@@ -174,7 +186,7 @@ class ModelFactory:
     def _copy(self, module: nn.Module, *, shares: bool) -> nn.Module:
         try:
             return cast(nn.Module, copy_sharing_frozen(module)) if shares else copy.deepcopy(module)
-        except Exception as error:  # as above
+        except Exception as error:  # the user's own objects may raise anything
             raise UsageError(
                 f"The model of {self._name} cannot be copied ({describe_origin(error)}). The function that builds it "
                 "returns the same module each time; let it build a new one in each call."
@@ -202,12 +214,13 @@ def copy_sharing_frozen(module: Any) -> Any:
     return copy.deepcopy(module, {id(each): copy.copy(each) for each in module.parameters() if not each.requires_grad})
 
 
-def _can_copy(module: nn.Module) -> bool:
-    """Return whether copies are cheap and independent."""
-    trained = sum(each.numel() for each in module.parameters() if each.requires_grad)
-    total = sum(each.numel() for each in module.parameters())
-    if 2 * trained >= total:
-        return False  # the original's trained weights would cost more than sharing saves
+def _can_share_frozen_base(module: nn.Module) -> bool:
+    """Return whether copies that share the module's frozen parameters save memory and are otherwise independent."""
+    num_trained = sum(parameter.numel() for parameter in module.parameters() if parameter.requires_grad)
+    num_total = sum(parameter.numel() for parameter in module.parameters())
+    if 2 * num_trained >= num_total:
+        # The template's own trained weights would take more memory than sharing the frozen ones saves.
+        return False
     if list_sharded(module) or ModuleState(module, module.parameters()).has_bound_closure():
         return False
 
@@ -228,22 +241,22 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
     Raises:
         UsageError: No tensor can be trained, or a buffer that changes contains NaN or infinity.
     """
-    weights = [parameter for parameter in module.parameters() if parameter.requires_grad]
-    learnable = {id(parameter) for parameter in weights}
-    statistics = list_statistics(module)
+    trained_weights = [parameter for parameter in module.parameters() if parameter.requires_grad]
+    trained_ids = {id(parameter) for parameter in trained_weights}
+    statistics_names = list_statistics(module)
 
-    seen: set[int] = set()
+    seen_ids: set[int] = set()
     tensors = []
     for name, tensor in module.state_dict(keep_vars=True).items():
-        if not isinstance(tensor, Tensor) or id(tensor) in seen:  # extra state may be anything
+        if not isinstance(tensor, Tensor) or id(tensor) in seen_ids:  # extra state may be anything
             continue
-        seen.add(id(tensor))
+        seen_ids.add(id(tensor))
 
         shape = (*tensor.shape, 2) if tensor.is_complex() else tuple(tensor.shape)
         dtype = str(tensor.dtype).removeprefix("torch.")
-        if id(tensor) in learnable or (name in moving and _is_copy(tensor, weights)):
+        if id(tensor) in trained_ids or (name in moving and _is_copy(tensor, trained_weights)):
             tensors.append(TensorInfo(name, shape, dtype, "train"))
-        elif name in moving or (name in statistics and tensor.is_floating_point()):
+        elif name in moving or (name in statistics_names and tensor.is_floating_point()):
             tensors.append(_describe_buffer(name, shape, dtype, tensor))
         else:
             tensors.append(TensorInfo(name, shape, dtype, "frozen", digest=compute_digest(tensor)))
@@ -255,13 +268,13 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
 
 def list_embeddings(module: nn.Module) -> tuple[str, ...]:
     """Return the names of the trained tensors in which only the rows of the data's words or ids get a gradient."""
-    layers = (layer for layer in module.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag))
-    tables = {id(parameter) for layer in layers for parameter in layer.parameters()}
+    embedding_layers = (layer for layer in module.modules() if isinstance(layer, nn.Embedding | nn.EmbeddingBag))
+    table_ids = {id(parameter) for layer in embedding_layers for parameter in layer.parameters()}
 
     names = []
     for name, parameter in module.named_parameters():
-        is_table = id(parameter) in tables or "lora_embedding_A" in name or _KERAS_TABLE.fullmatch(name)
-        if parameter.requires_grad and is_table and not _POSITIONS.search(name):
+        is_table = id(parameter) in table_ids or "lora_embedding_A" in name or _KERAS_TABLE.fullmatch(name)
+        if parameter.requires_grad and is_table and not _POSITION_EMBEDDINGS.search(name):
             names.append(name)
     return tuple(names)
 
@@ -283,13 +296,13 @@ def _describe_buffer(name: str, shape: tuple[int, ...], dtype: str, tensor: Tens
 
 def compute_digest(tensor: Tensor) -> bytes:
     """Return a tensor's digest. The genesis contains this digest for each frozen tensor."""
-    whole = get_local(tensor).detach().cpu().contiguous()
-    parts = torch.view_as_real(whole) if whole.is_complex() else whole
-    contents = parts.reshape(-1).view(torch.uint8).numpy()
+    cpu_tensor = get_local(tensor).detach().cpu().contiguous()
+    real_tensor = torch.view_as_real(cpu_tensor) if cpu_tensor.is_complex() else cpu_tensor
+    contents = real_tensor.reshape(-1).view(torch.uint8).numpy()
     if sys.byteorder == "big":
-        contents = contents.reshape(-1, parts.element_size())[:, ::-1]
+        contents = contents.reshape(-1, real_tensor.element_size())[:, ::-1]
     dtype = str(tensor.dtype).removeprefix("torch.")
-    return compute_tensor_digest(dtype, tuple(parts.shape), np.ascontiguousarray(contents).data)
+    return compute_tensor_digest(dtype, tuple(real_tensor.shape), np.ascontiguousarray(contents).data)
 
 
 def find_other_frozen(module: nn.Module, info: ModelInfo) -> str | None:
@@ -319,9 +332,9 @@ def find_dtype(module: nn.Module) -> torch.dtype:
     return next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
 
 
-_PLAIN = (str, bytes, int, float, complex, bool, type(None), type, torch.dtype, torch.device, torch.Size)
-_OPAQUE = (types.FunctionType, types.MethodType, types.BuiltinFunctionType, types.ModuleType)
-_FOREIGN = frozenset({"flobc", "torch", "numpy", *sys.stdlib_module_names}) - {"__main__"}
+_IMMUTABLE_TYPES = (str, bytes, int, float, complex, bool, type(None), type, torch.dtype, torch.device, torch.Size)
+_CODE_TYPES = (types.FunctionType, types.MethodType, types.BuiltinFunctionType, types.ModuleType)
+_UNRECORDED_LIBRARIES = frozenset({"flobc", "torch", "numpy", *sys.stdlib_module_names}) - {"__main__"}
 """Objects from these libraries, such as loggers and locks, are not recorded. Lists, dicts and sets always are."""
 
 
@@ -332,9 +345,9 @@ class ModuleState:
     """
 
     def __init__(self, module: nn.Module, lasting: Iterable[Tensor]) -> None:
-        self._known: dict[int, Any] = {id(tensor): tensor for tensor in lasting}
+        self._visited: dict[int, Any] = {id(tensor): tensor for tensor in lasting}
         self._dicts: list[tuple[dict[Any, Any], dict[Any, Any]]] = []
-        self._empty: list[dict[Any, Any]] = []  # every module has a dozen empty dictionaries, for hooks
+        self._empty_dicts: list[dict[Any, Any]] = []  # every module has a dozen empty dictionaries, for hooks
         self._lists: list[tuple[list[Any] | deque[Any], list[Any]]] = []
         self._sets: list[tuple[set[Any], set[Any]]] = []
         self._tensors: list[tuple[Tensor, Tensor]] = []
@@ -344,17 +357,17 @@ class ModuleState:
         waiting: list[Any] = [module]
         while waiting:
             value = waiting.pop()
-            if isinstance(value, _PLAIN) or id(value) in self._known:
+            if isinstance(value, _IMMUTABLE_TYPES) or id(value) in self._visited:
                 continue
-            self._known[id(value)] = value  # keep the object alive, so that no other one gets its id
+            self._visited[id(value)] = value  # keep the object alive, so that no other one gets its id
             waiting.extend(self._remember(value))
 
         states = list(map(describe_state, self._generators))
-        self._labels = [f"module/{states.index(state)}" for state in states]  # equal seeds stay equal
+        self._generator_labels = [f"module/{states.index(state)}" for state in states]  # equal seeds stay equal
 
     def restore(self, seed: int) -> None:
         """Restore everything that was recorded. Generators that the module owns are seeded with ``seed``."""
-        for filled in filter(None, self._empty):
+        for filled in filter(None, self._empty_dicts):
             filled.clear()
         for current, saved in self._dicts:
             if not _are_same(current.values(), saved.values()):
@@ -381,18 +394,18 @@ class ModuleState:
 
     def has_bound_closure(self) -> bool:
         """Return whether a function, such as a hook, encloses a part of the module. Its copy would use the original."""
-        functions = (each for each in self._known.values() if isinstance(each, types.FunctionType))
+        functions = (each for each in self._visited.values() if isinstance(each, types.FunctionType))
         enclosed = (value for function in functions for _, value in list_enclosed(function))
-        return any(id(getattr(value, "__self__", value)) in self._known for value in enclosed)
+        return any(id(getattr(value, "__self__", value)) in self._visited for value in enclosed)
 
     def seed_generators(self, seed: int) -> None:
         """Seed the generators that the module owns."""
-        for generator, label in zip(self._generators, self._labels, strict=True):
+        for generator, label in zip(self._generators, self._generator_labels, strict=True):
             seed_generator(generator, derive_child_seed(seed, label))
 
     def has_changed(self) -> bool:
         """Return whether anything changed since it was recorded. Always True if the module owns a generator."""
-        if self._generators or any(self._empty):
+        if self._generators or any(self._empty_dicts):
             return True
         return not (
             all(_are_same(current.values(), saved.values()) for current, saved in self._dicts)
@@ -411,7 +424,7 @@ class ModuleState:
                 self._arrays.append((value, value.copy()))
 
         elif isinstance(value, dict) and not value:
-            self._empty.append(value)
+            self._empty_dicts.append(value)
         elif isinstance(value, dict):
             self._dicts.append((value, dict(value)))
             yield from value.values()
@@ -437,7 +450,7 @@ def _are_same(current: Collection[Any], saved: Collection[Any]) -> bool:
 
 def _is_owned(value: object) -> bool:
     """Return whether this is a plain object of the model's own code, such as a configuration or a running average."""
-    if isinstance(value, _OPAQUE) or not hasattr(value, "__dict__"):
+    if isinstance(value, _CODE_TYPES) or not hasattr(value, "__dict__"):
         return False
     is_namespace = isinstance(value, types.SimpleNamespace | argparse.Namespace)
-    return is_namespace or type(value).__module__.partition(".")[0] not in _FOREIGN
+    return is_namespace or type(value).__module__.partition(".")[0] not in _UNRECORDED_LIBRARIES

@@ -26,7 +26,7 @@ _NUDGE = 0.01
 
 ComputeLoss = Callable[[nn.Module], Tensor]
 
-_FEW = 4
+_NUM_TRIAL_EXAMPLES = 4
 """Number of examples for the probe. BatchNorm needs more than one; models that take pairs need an even number."""
 
 
@@ -70,66 +70,75 @@ def probe(build_module: Callable[[], nn.Module], compute_loss: ComputeLoss) -> M
     If the module seems to draw random numbers, the probe is repeated. Another thread may have drawn them, such as
     Kafka's client for its retry delays.
     """
-    traits = _try(build_module(), compute_loss)
+    traits = _probe_once(build_module(), compute_loss)
     if not (traits.draws_training or traits.draws_evaluation):
         return traits
 
-    again = _try(build_module(), compute_loss)
+    second_traits = _probe_once(build_module(), compute_loss)
     return replace(
         traits,
-        recomputes=traits.recomputes and again.recomputes,
-        draws_training=traits.draws_training and again.draws_training,
-        draws_evaluation=traits.draws_evaluation and again.draws_evaluation,
+        recomputes=traits.recomputes and second_traits.recomputes,
+        draws_training=traits.draws_training and second_traits.draws_training,
+        draws_evaluation=traits.draws_evaluation and second_traits.draws_evaluation,
     )
 
 
-def _try(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
-    """Make two passes in training mode and one in evaluation mode, and compare the module before and after them."""
-    shapes = {}
-    digests = {}
+def _probe_once(module: nn.Module, compute_loss: ComputeLoss) -> ModelTraits:
+    """Return the traits that a module shows in two passes in training mode and one in evaluation mode.
+
+    The traits follow from comparing its tensors and the default generators before and after the passes.
+    """
+    shapes_before = {}
+    digests_before = {}
     for name, tensor in list_candidates(module).items():
-        shapes[name] = tensor.shape
+        shapes_before[name] = tensor.shape
         # Buffers are copied, because torch refuses to resize a tensor whose memory numpy has seen.
-        digests[name] = compute_digest(tensor if isinstance(tensor, nn.Parameter) else tensor.clone())
+        digests_before[name] = compute_digest(tensor if isinstance(tensor, nn.Parameter) else tensor.clone())
 
     module.train()
     dropouts = _switch_off_dropout(module)
-    marks = list_marks(module)
-    lasting = [tensor for name, tensor in module.state_dict(keep_vars=True).items() if name not in marks]
-    state = ModuleState(module, lasting)
+    counters_and_flags = list_marks(module)
+    unrecorded_tensors = [
+        tensor for name, tensor in module.state_dict(keep_vars=True).items() if name not in counters_and_flags
+    ]
+    state = ModuleState(module, unrecorded_tensors)
 
     with own_randomness(0), torch.enable_grad():
-        at_start = GeneratorStates.read()
-        loss, written_first = _find_written(module, compute_loss)
-        recomputes = _runs_again(loss)
+        generators_at_start = GeneratorStates.read()
+        loss, written_in_first_pass = _run_forward_pass(module, compute_loss)
+        recomputes = _backward_recomputes(loss)
         _nudge(module)
-        _, written_second = _find_written(module, compute_loss)
-        after_training = GeneratorStates.read()
+        _, written_in_second_pass = _run_forward_pass(module, compute_loss)
+        generators_after_training = GeneratorStates.read()
 
         module.eval()
         with torch.no_grad():
             compute_loss(module)
-        after_evaluation = GeneratorStates.read()
+        generators_after_evaluation = GeneratorStates.read()
 
     # Return to the modes that ``state`` has recorded, or they would count as a change.
     module.train()
     _switch_off_dropout(module)
-    after = list_candidates(module)
-    moving = frozenset(name for name, digest in digests.items() if compute_digest(after[name]) != digest)
+    tensors_after = list_candidates(module)
+    moving = frozenset(name for name, digest in digests_before.items() if compute_digest(tensors_after[name]) != digest)
     remembers = state.has_changed()
 
     # If only the first pass writes a weight, the weight was initialised from the first batch. If only the first pass
     # sets a flag, the same holds for the tensors that change. The chain cannot store a tensor whose size changes.
-    once = [name for name in sorted(written_first - written_second) if (moving if name in marks else remembers)]
-    resized = [name for name, shape in shapes.items() if after[name].shape != shape]
+    initialised_names = [
+        name
+        for name in sorted(written_in_first_pass - written_in_second_pass)
+        if (moving if name in counters_and_flags else remembers)
+    ]
+    resized_names = [name for name, shape in shapes_before.items() if tensors_after[name].shape != shape]
 
     return ModelTraits(
-        draws_training=recomputes or not at_start.equals(after_training),
-        draws_evaluation=not after_training.equals(after_evaluation),
+        draws_training=recomputes or not generators_at_start.equals(generators_after_training),
+        draws_evaluation=not generators_after_training.equals(generators_after_evaluation),
         recomputes=recomputes,
         remembers=remembers,
         moving=moving,
-        set_up=next(iter(resized + once), None),
+        set_up=next(iter(resized_names + initialised_names), None),
         has_dropout=bool(dropouts),
         is_plain=not list_sharded(module) and list_devices(module) == {get_device()},
     )
@@ -140,14 +149,14 @@ def _switch_off_dropout(module: nn.Module) -> list[nn.Dropout]:
     return [part.eval() for part in list_dropouts(module)]
 
 
-def _runs_again(loss: Tensor) -> bool:
+def _backward_recomputes(loss: Tensor) -> bool:
     """Compute the gradient, and return whether a part of the module was computed again for it, or drew numbers."""
     if not loss.requires_grad:
         return False
-    watch = RecomputationDetector()
-    before = GeneratorStates.read()
-    watch.backward(loss)
-    return watch.reran or not GeneratorStates.read().equals(before)
+    detector = RecomputationDetector()
+    generators_before = GeneratorStates.read()
+    detector.backward(loss)
+    return detector.reran or not GeneratorStates.read().equals(generators_before)
 
 
 def list_candidates(module: nn.Module) -> dict[str, Tensor]:
@@ -181,17 +190,17 @@ def _is_integral(tensor: Tensor) -> bool:
     return not (tensor.is_floating_point() or tensor.is_complex())
 
 
-def _find_written(module: nn.Module, compute_loss: ComputeLoss) -> tuple[Tensor, set[str]]:
+def _run_forward_pass(module: nn.Module, compute_loss: ComputeLoss) -> tuple[Tensor, set[str]]:
     """Return the loss, and the names of the weights, counters and flags that the forward pass itself changed."""
 
     def list_tensors() -> dict[str, Tensor]:
         marks = list_marks(module)  # first, because a state dict makes FSDP2 free its gathered parameters
-        learnt = {name: get_local(each) for name, each in module.named_parameters() if each.requires_grad}
-        return learnt | marks
+        weights = {name: get_local(weight) for name, weight in module.named_parameters() if weight.requires_grad}
+        return weights | marks
 
-    before = {name: tensor.detach().clone() for name, tensor in list_tensors().items()}
+    tensors_before = {name: tensor.detach().clone() for name, tensor in list_tensors().items()}
     loss = compute_loss(module)
-    return loss, {name for name, tensor in list_tensors().items() if not torch.equal(tensor, before[name])}
+    return loss, {name for name, tensor in list_tensors().items() if not torch.equal(tensor, tensors_before[name])}
 
 
 def _nudge(module: nn.Module) -> None:
@@ -202,5 +211,5 @@ def _nudge(module: nn.Module) -> None:
 
 
 def take_few(examples: Examples) -> Examples:
-    """Return the first few examples, repeated if there are fewer than :data:`_FEW`."""
-    return examples[np.arange(_FEW) % len(examples)] if len(examples) else examples
+    """Return the first few examples, repeated if there are fewer than :data:`_NUM_TRIAL_EXAMPLES`."""
+    return examples[np.arange(_NUM_TRIAL_EXAMPLES) % len(examples)] if len(examples) else examples

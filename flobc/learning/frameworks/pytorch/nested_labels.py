@@ -57,10 +57,13 @@ def join_batches(batches: Sequence[tuple[Any, Labels]]) -> tuple[Any, Labels]:
     if isinstance(labels[0], Tensor):
         return combine_tensors(outputs, torch.cat), torch.cat(labels)
 
-    is_listed = all(each.is_listed for each in labels)
-    lists_outputs = is_listed and all(isinstance(given, list) and len(given) == len(each) for given, each in batches)
-    values = _join([each.value for each in labels], is_listed=is_listed)
-    return _join(outputs, is_listed=lists_outputs), NestedLabels(values, sum(map(len, labels)), is_listed)
+    is_listed = all(batch_labels.is_listed for batch_labels in labels)
+    are_outputs_listed = is_listed and all(
+        isinstance(batch_outputs, list) and len(batch_outputs) == len(batch_labels)
+        for batch_outputs, batch_labels in batches
+    )
+    values = _join([batch_labels.value for batch_labels in labels], is_listed=is_listed)
+    return _join(outputs, is_listed=are_outputs_listed), NestedLabels(values, sum(map(len, labels)), is_listed)
 
 
 def _join(values: Sequence[Any], *, is_listed: bool) -> Any:

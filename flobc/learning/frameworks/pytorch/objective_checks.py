@@ -25,11 +25,11 @@ from flobc.learning.task_api.task import DatasetExamples, Splits
 
 _KEEPS_MEANING = re.compile(r"View|Reshape|queeze|Select|Slice|Permute|Transpose|Clone|ToCopy|Clamp|Alias|Upsample")
 """After these operations of autograd, a probability is still a probability."""
-_PAIRED = 4
+_NUM_PAIRING_EXAMPLES = 4
 """This many examples show whether a function compares all pairs of them."""
 _ROUNDING = 0.05
 """In bfloat16, probabilities add up to 1 only with this error."""
-_SIGNED = (
+_SIGNED_LOSSES = (
     nn.SoftMarginLoss,
     nn.HingeEmbeddingLoss,
     nn.MarginRankingLoss,
@@ -88,15 +88,15 @@ class OutputMeaning:
 
 def compute_label_range(part: str, labels: npt.NDArray[Any], ignored: int) -> LabelRange:
     """Return the range of the labels that are neither ``ignored`` nor NaN. It always includes 0."""
-    marked = labels == ignored
-    missing = np.isnan(labels)
-    known = ~(marked | missing)
+    is_ignored = labels == ignored
+    is_nan = np.isnan(labels)
+    is_known = ~(is_ignored | is_nan)
     return LabelRange(
         part,
-        lowest=float(labels.min(where=known, initial=0)),
-        highest=float(labels.max(where=known, initial=0)),
-        ignored=int(marked.sum()),
-        missing=int(missing.sum()),
+        lowest=float(labels.min(where=is_known, initial=0)),
+        highest=float(labels.max(where=is_known, initial=0)),
+        ignored=int(is_ignored.sum()),
+        missing=int(is_nan.sum()),
     )
 
 
@@ -134,11 +134,11 @@ def read_meaning(
         return OutputMeaning()
 
     has_unclear_flags = _has_unclear_flags(objective, predictions, batch, outputs)
-    for labels in label_ranges:
-        validate_labels(objective, predictions, labels)
+    for label_range in label_ranges:
+        validate_labels(objective, predictions, label_range)
 
-    form = Predictions(predictions.kind, torch.empty(0, predictions.scores.shape[1]), torch.empty(0))
-    return OutputMeaning(form, has_masks=predictions.is_mask, has_unclear_flags=has_unclear_flags)
+    empty_predictions = Predictions(predictions.kind, torch.empty(0, predictions.scores.shape[1]), torch.empty(0))
+    return OutputMeaning(empty_predictions, has_masks=predictions.is_mask, has_unclear_flags=has_unclear_flags)
 
 
 def validate_batch_labels(objective: Objective, meaning: OutputMeaning, part: str, labels: Tensor) -> None:
@@ -148,8 +148,8 @@ def validate_batch_labels(objective: Objective, meaning: OutputMeaning, part: st
         DataError: As for :func:`validate_labels`.
     """
     if meaning.form is not None and objective.select is None:
-        found = compute_label_range(part, labels.cpu().numpy(), get_ignored(objective))
-        validate_labels(objective, meaning.form, found)
+        label_range = compute_label_range(part, labels.cpu().numpy(), get_ignored(objective))
+        validate_labels(objective, meaning.form, label_range)
 
 
 def validate_labels(objective: Objective, predictions: Predictions, labels: LabelRange) -> None:
@@ -159,17 +159,19 @@ def validate_labels(objective: Objective, predictions: Predictions, labels: Labe
         DataError: A label is out of range, or is marked as unknown although the loss does not leave it out.
     """
     kind = predictions.kind
-    highest = predictions.scores.shape[1] - 1 if kind == "classes" else 1
-    if kind != "numbers" and (labels.lowest < 0 or labels.highest > highest):
-        wrong = labels.lowest if labels.lowest < 0 else labels.highest
-        wanted = f"the model has the classes 0 to {highest}" if kind == "classes" else "yes-or-no labels are 0 or 1"
+    highest_allowed = predictions.scores.shape[1] - 1 if kind == "classes" else 1
+    if kind != "numbers" and (labels.lowest < 0 or labels.highest > highest_allowed):
+        wrong_label = labels.lowest if labels.lowest < 0 else labels.highest
+        allowed_labels = (
+            f"the model has the classes 0 to {highest_allowed}" if kind == "classes" else "yes-or-no labels are 0 or 1"
+        )
         raise DataError(
-            f"The {labels.part} data has the label {wrong:g}, but {wanted}; convert the labels, and mark unknown ones "
-            f"with {get_ignored(objective)}."
+            f"The {labels.part} data has the label {wrong_label:g}, but {allowed_labels}; convert the labels, "
+            f"and mark unknown ones with {get_ignored(objective)}."
         )
 
-    reads_marks = kind == "flags" and get_given(objective).options.get("ignore_index") is None
-    if (labels.missing or (labels.ignored and reads_marks)) and not _is_opaque(objective):
+    loss_counts_ignored_labels = kind == "flags" and get_given(objective).options.get("ignore_index") is None
+    if (labels.missing or (labels.ignored and loss_counts_ignored_labels)) and not _has_unknown_loss(objective):
         mark = "NaN" if labels.missing else get_ignored(objective)
         raise DataError(
             f"In the {labels.part} data, {labels.missing or labels.ignored} of the labels are {mark}, which this loss "
@@ -177,7 +179,7 @@ def validate_labels(objective: Objective, predictions: Predictions, labels: Labe
         )
 
 
-def _is_opaque(objective: Objective) -> bool:
+def _has_unknown_loss(objective: Objective) -> bool:
     """Return whether the loss is the user's or the model's own, which may do anything with its arguments."""
     loss = objective.loss
     return objective.feeds_labels or (isinstance(loss, GivenLoss) and loss.answers is None)
@@ -191,8 +193,9 @@ def validate_outputs(objective: Objective, module: nn.Module, batch: Batch, outp
             the reverse.
         DataError: The loss takes the labels 1 and -1, but the batch has others.
     """
-    if module.training and _is_opaque(objective):
-        return None  # metrics read only the outputs of evaluation mode, and those of training may differ
+    if module.training and _has_unknown_loss(objective):
+        # Metrics read only the outputs of evaluation mode, and an unknown loss may get other outputs in training.
+        return None
 
     predictions = read_predictions(objective, outputs, batch.labels)
     if isinstance(outputs, Tensor) and isinstance(batch.labels, Tensor) and len(batch.labels) > 1:
@@ -207,7 +210,14 @@ def validate_outputs(objective: Objective, module: nn.Module, batch: Batch, outp
     scores = find_scores(select_compared(objective, outputs, batch.labels)[0])
     if not scores.numel() or not scores.isfinite().all():
         return predictions
-    if objective.answers == "classes" and _is_opaque(objective) and scores is outputs and objective.select is None:
+    # An unknown loss for classes may silently leave out a padding class. This can be tested only if it gets the scores
+    # directly.
+    if (
+        objective.answers == "classes"
+        and _has_unknown_loss(objective)
+        and scores is outputs
+        and objective.select is None
+    ):
         _validate_padding(objective, outputs, require_tensor(batch.labels))
 
     find_activation = partial(_find_activation, objective, module, batch, scores)
@@ -252,10 +262,10 @@ def _validate_log_probabilities(predictions: Predictions) -> None:
 def _validate_logits(scores: Tensor, predictions: Predictions, find_activation: Callable[[], str | None]) -> None:
     activation = find_activation() if _is_bounded(scores) else None
     if activation:
-        other = "class_probabilities" if predictions.kind == "classes" else "flag_probabilities"
+        probability_answers = "class_probabilities" if predictions.kind == "classes" else "flag_probabilities"
         raise UsageError(
             f"The model ends in a {activation}, but its outputs are read as logits; remove the {activation}, or use a "
-            f"loss for probabilities, such as nn.BCELoss() or Objective(loss, answers='{other}')."
+            f"loss for probabilities, such as nn.BCELoss() or Objective(loss, answers='{probability_answers}')."
         )
 
 
@@ -274,7 +284,7 @@ def validate_signs(objective: Objective, labels: Labels) -> None:
     Raises:
         DataError: The loss is one of these, and a label is neither 1 nor -1.
     """
-    if get_given(objective).definition not in _SIGNED:
+    if get_given(objective).definition not in _SIGNED_LOSSES:
         return
     labels = require_tensor(labels)
     others = labels[labels.abs() != 1]
@@ -296,29 +306,42 @@ def validate_gradient(loss: Tensor) -> None:
 
 
 def _validate_padding(objective: Objective, outputs: Tensor, labels: Tensor) -> None:
-    """Check that the loss does not leave out exactly one class, as with ``ignore_index=0`` inside a function."""
+    """Raise UsageError if the loss leaves out exactly one class, as with ``ignore_index=0`` inside a function.
+
+    The test is which labels get no gradient when all logits are 0.
+    """
     with torch.enable_grad():
-        undecided = torch.zeros_like(outputs, requires_grad=True)  # a confident answer may have no gradient either
-        loss = objective.loss(undecided.clone(), labels)
-        gradient = torch.autograd.grad(loss, undecided, allow_unused=True)[0] if loss.requires_grad else None
-    by_label = None if gradient is None else read_predictions(objective, gradient, labels)
-    if by_label is None:
+        zero_logits = torch.zeros_like(outputs, requires_grad=True)  # real, confident logits may get no gradient
+        loss = objective.loss(zero_logits.clone(), labels)
+        gradient = torch.autograd.grad(loss, zero_logits, allow_unused=True)[0] if loss.requires_grad else None
+    gradient_by_label = None if gradient is None else read_predictions(objective, gradient, labels)
+    if gradient_by_label is None:
         return
 
-    rows = by_label.flatten()
-    is_used = rows.scores.ne(0).any(1)
-    used = set(torch.unique(rows.labels[is_used]).tolist())
-    unused = set(torch.unique(rows.labels[~is_used]).tolist())
-    # In few labels, a loss that takes the hardest examples could leave out a class by chance.
-    if used and len(unused) == 1 and used.isdisjoint(unused) and by_label.labels.dim() > 1:
+    rows = gradient_by_label.flatten()
+    has_gradient = rows.scores.ne(0).any(1)
+    used_classes = set(torch.unique(rows.labels[has_gradient]).tolist())
+    unused_classes = set(torch.unique(rows.labels[~has_gradient]).tolist())
+    # Require several labels per example. Among few labels, a loss that takes only the hardest examples could leave out
+    # a class by chance.
+    if (
+        used_classes
+        and len(unused_classes) == 1
+        and used_classes.isdisjoint(unused_classes)
+        and gradient_by_label.labels.dim() > 1
+    ):
         raise UsageError(
-            f"The loss leaves out the label {unused.pop()}, but metrics would count it; mark such labels with -100, "
-            "in the data or with the function 'select' of the Objective."
+            f"The loss leaves out the label {unused_classes.pop()}, but metrics would count it; mark such labels "
+            "with -100, in the data or with the function 'select' of the Objective."
         )
 
 
 def _find_activation(objective: Objective, module: nn.Module, batch: Batch, scores: Tensor) -> str | None:
-    """Return the last operation if it gives probabilities. Values cannot tell: first logits may lie in [0, 1] too."""
+    """Return the name of the softmax or sigmoid in which the model ends, or None if it ends in neither.
+
+    The name is read from the autograd graph. The values cannot tell, because the logits of an untrained model may also
+    lie between 0 and 1.
+    """
     if not torch.is_grad_enabled():  # some models add the activation only in evaluation mode
         with torch.enable_grad():
             outputs = batch.feed(module, objective.feeds_labels)
@@ -330,21 +353,24 @@ def _find_activation(objective: Objective, module: nn.Module, batch: Batch, scor
     if node is None:
         return None
 
-    names = ("softmax",) if objective.answers == "classes" else ("sigmoid", "hardsigmoid", "softmax")
-    return next((name for name in names if node.name().lower().startswith(name)), None)
+    activation_names = ("softmax",) if objective.answers == "classes" else ("sigmoid", "hardsigmoid", "softmax")
+    return next((name for name in activation_names if node.name().lower().startswith(name)), None)
 
 
 def _validate_correct(correct: Measure, outputs: Tensor, labels: Tensor) -> None:
-    """Check that the function returns neither a total, nor all N x N pairs of answers and labels."""
-    count = len(labels)
+    """Check that an objective's function ``correct`` returns neither a total nor all N x N pairs of examples."""
+    num_examples = len(labels)
     shape = correct(outputs, labels).shape
     if not shape:
         raise UsageError("The function correct returns one number for a whole batch; return one boolean per answer.")
 
-    if shape[:2] == (count, count) and (labels.shape == (count, 1) or _may_broadcast(outputs, labels)):
-        # With as many examples as answers in each, the shape may be right.
-        fewer = correct(outputs[1:], labels[1:]).shape
-        if fewer[:2] == (count - 1, count - 1):
+    if shape[:2] == (num_examples, num_examples) and (
+        labels.shape == (num_examples, 1) or _may_broadcast(outputs, labels)
+    ):
+        # The shape (N, N) is right if each example happens to have N answers. A batch with one example less tells the
+        # two cases apart.
+        smaller_batch_shape = correct(outputs[1:], labels[1:]).shape
+        if smaller_batch_shape[:2] == (num_examples - 1, num_examples - 1):
             raise _build_pairing_error("function correct", outputs, labels)
 
 
@@ -356,9 +382,10 @@ def validate_pairing(name: str, function: Callable[..., Any], outputs: Tensor, l
     """
     if not _may_broadcast(outputs, labels):
         return
-    # Made-up outputs, because the real ones may all be equal: first probabilities, then logits.
+    # Test with made-up outputs, because the real ones may all be equal. Those that begin at 0.1 are valid
+    # probabilities; those that begin at -0.7 are logits.
     for lowest in (0.1, -0.7):
-        if _ignores_order(function, outputs[:_PAIRED], labels[:_PAIRED], lowest):
+        if _ignores_order(function, outputs[:_NUM_PAIRING_EXAMPLES], labels[:_NUM_PAIRING_EXAMPLES], lowest):
             raise _build_pairing_error(name, outputs, labels)
 
 
@@ -375,24 +402,32 @@ def _build_pairing_error(name: str, outputs: Tensor, labels: Tensor) -> UsageErr
 
 
 def _ignores_order(function: Callable[..., Any], outputs: Tensor, labels: Tensor, lowest: float) -> bool:
-    """Return whether the order of the labels matters to a function only if they have the shape of the outputs."""
-    count = labels.numel()
-    rising = torch.linspace(lowest, 0.8, count).to(outputs).view_as(outputs)
-    flags = (torch.arange(count) >= count // 2).to(labels)
+    """Return whether a function compares every output with every label, judging by made-up values.
 
-    def is_symmetric(shaped: Tensor) -> bool:
-        forward = float(function(rising, shaped))
-        backward = float(function(rising, shaped.flip(0)))
+    Such a function gives the same result for reversed labels. This counts only if reversing does change the result once
+    the labels have the shape of the outputs, so that nothing is broadcast. The made-up outputs rise from ``lowest``.
+    """
+    num_labels = labels.numel()
+    rising_outputs = torch.linspace(lowest, 0.8, num_labels).to(outputs).view_as(outputs)
+    binary_labels = (torch.arange(num_labels) >= num_labels // 2).to(labels)
+
+    def is_symmetric(trial_labels: Tensor) -> bool:
+        forward = float(function(rising_outputs, trial_labels))
+        backward = float(function(rising_outputs, trial_labels.flip(0)))
         return math.isclose(forward, backward, rel_tol=1e-5)
 
     try:
-        return is_symmetric(flags.view_as(labels)) and not is_symmetric(flags.view_as(outputs))
+        return is_symmetric(binary_labels.view_as(labels)) and not is_symmetric(binary_labels.view_as(outputs))
     except (RuntimeError, ValueError, TypeError, LookupError, ArithmeticError, AssertionError):
         return False  # the function does not accept the made-up values
 
 
 def _has_unclear_flags(objective: Objective, predictions: Predictions, batch: Batch, outputs: Any) -> bool:
-    """Return whether flags may be (N, T, K), (N, K, T) or (N, H, W). Those of an image's size are its mask."""
+    """Return whether yes-or-no labels have three dimensions, and it is unclear which of them holds the flags.
+
+    They may be (N, T, K), (N, K, T) or (N, H, W). Labels of the same size as an input image are taken for its mask, and
+    so are clear.
+    """
     if predictions.kind != "flags":
         return False
 
@@ -402,8 +437,11 @@ def _has_unclear_flags(objective: Objective, predictions: Predictions, batch: Ba
         inputs = list(batch.inputs)
     else:
         inputs = [batch.inputs]
-    sizes = predictions.labels.shape[2:]
-    is_mask = any(isinstance(each, Tensor) and sizes in (each.shape[2:], each.shape[1:-1]) for each in inputs)
+    label_sizes = predictions.labels.shape[2:]
+    is_mask = any(
+        isinstance(argument, Tensor) and label_sizes in (argument.shape[2:], argument.shape[1:-1])
+        for argument in inputs
+    )
 
-    selected, labels = select_compared(objective, outputs, batch.labels)
-    return max(find_scores(selected).dim(), labels.dim()) == 3 and 1 not in sizes and not is_mask
+    selected_outputs, labels = select_compared(objective, outputs, batch.labels)
+    return max(find_scores(selected_outputs).dim(), labels.dim()) == 3 and 1 not in label_sizes and not is_mask

@@ -12,7 +12,7 @@ from torch.nn import functional
 
 from flobc.errors import UsageError
 
-_NAMES = ("logits", "prediction_outputs", "predictions", "out")
+_SCORE_FIELDS = ("logits", "prediction_outputs", "predictions", "out")
 """In the outputs of transformers and torchvision models, the predictions have one of these names."""
 
 
@@ -24,7 +24,7 @@ def find_scores(outputs: Any) -> Tensor:
     """
     if isinstance(outputs, Tensor):
         return outputs
-    for name in _NAMES:
+    for name in _SCORE_FIELDS:
         field = find_field(outputs, name)
         if isinstance(field, Tensor):
             return field
@@ -34,7 +34,7 @@ def find_scores(outputs: Any) -> Tensor:
     names = ", ".join(map(str, outputs)) if isinstance(outputs, Mapping) else type(outputs).__name__
     raise UsageError(
         "The model's output has no scores to compare with the labels. It should be a tensor, or have one of the fields "
-        f"{', '.join(_NAMES)}. Found: {names}. Change the output, or give the task an Objective that "
+        f"{', '.join(_SCORE_FIELDS)}. Found: {names}. Change the output, or give the task an Objective that "
         "reads it, with the function 'select' for metrics."
     )
 
@@ -44,7 +44,7 @@ def find_field(outputs: Any, name: str) -> Any:
     return outputs.get(name) if isinstance(outputs, Mapping) else getattr(outputs, name, None)
 
 
-_REGISTER = 16
+_REGISTER_WIDTH = 16
 """Number of float32 values in the widest vector registers."""
 IGNORED = -100
 """Places with this label are not scored. Torch's cross entropy and the collators of tokenizers use the same number."""
@@ -106,11 +106,11 @@ def _compute_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
 
 def compute_stack_losses(loss: Measure, outputs: Any, labels: Tensor) -> Tensor:
     """Return the loss of each of M models on its own batch, (M,). Outputs and labels have the shape (M, B, ...)."""
-    is_plain = isinstance(outputs, Tensor) and outputs.dim() == 3 and outputs.shape[:2] == labels.shape
-    if loss is _compute_cross_entropy and is_plain and not labels.is_floating_point():
+    has_row_per_label = isinstance(outputs, Tensor) and outputs.dim() == 3 and outputs.shape[:2] == labels.shape
+    if loss is _compute_cross_entropy and has_row_per_label and not labels.is_floating_point():
         # Under vmap, torch computes cross entropy in Python, which takes as long as a small model.
-        each = functional.cross_entropy(outputs.flatten(0, 1), labels.flatten(), reduction="none")
-        return each.view_as(labels).sum(1) / (labels != IGNORED).sum(1)
+        example_losses = functional.cross_entropy(outputs.flatten(0, 1), labels.flatten(), reduction="none")
+        return example_losses.view_as(labels).sum(1) / (labels != IGNORED).sum(1)
     losses: Tensor = torch.vmap(loss)(outputs, labels)
     return losses
 
@@ -139,16 +139,16 @@ def align_classes(outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
     if scores.dim() == 2:
         return scores, labels
 
-    may_be_second = scores.shape[2:] == labels.shape[1:]
-    may_be_last = scores.shape[:-1] == labels.shape
-    if may_be_second and may_be_last and scores is outputs:
+    classes_may_be_second = scores.shape[2:] == labels.shape[1:]
+    classes_may_be_last = scores.shape[:-1] == labels.shape
+    if classes_may_be_second and classes_may_be_last and scores is outputs:
         raise UsageError(
             f"It is unclear which dimension of the model's output holds the classes: for outputs {tuple(scores.shape)} "
             f"and labels {tuple(labels.shape)}, it may be the second or the last. If it is the last, return a "
             "dictionary with 'logits'; otherwise give the task an Objective."
         )
-    _require_fit(may_be_second or may_be_last, scores, labels)
-    return (scores.movedim(-1, 1) if may_be_last else scores), labels
+    _require_fit(classes_may_be_second or classes_may_be_last, scores, labels)
+    return (scores.movedim(-1, 1) if classes_may_be_last else scores), labels
 
 
 def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> None:
@@ -160,29 +160,29 @@ def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> None:
         )
 
 
-def _evaluate_classes(by_class: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
+def _evaluate_class_stack(by_class: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
     """Return cross entropy and share of correct answers of M models: (M,) each.
 
     ``by_class`` has the shape (M, C, B). Because the examples come last, torch processes a register full of examples at
     a time, not just the few classes of one example. This is four times as fast. With few classes, the result is
     bit-identical to the usual order, if the examples fill a register.
     """
-    index = labels.expand(len(by_class), 1, -1)
-    if len(labels) < _REGISTER:
-        logarithms = functional.log_softmax(by_class.transpose(1, 2).contiguous(), 2).transpose(1, 2)
+    label_index = labels.expand(len(by_class), 1, -1)
+    if len(labels) < _REGISTER_WIDTH:
+        log_probabilities = functional.log_softmax(by_class.transpose(1, 2).contiguous(), 2).transpose(1, 2)
     else:
-        logarithms = functional.log_softmax(by_class, 1)
-    losses = logarithms.gather(1, index).squeeze(1).neg().sum(1) / len(labels)
+        log_probabilities = functional.log_softmax(by_class, 1)
+    losses = log_probabilities.gather(1, label_index).squeeze(1).neg().sum(1) / len(labels)
 
-    greatest = by_class.amax(1, keepdim=True)
-    right = by_class.gather(1, index) == greatest
+    top_scores = by_class.amax(1, keepdim=True)
+    is_correct = by_class.gather(1, label_index) == top_scores
     # Count the classes below the greatest score. Their sign is -1, and the greatest has sign 0. The sum of the signs
     # is exact, and takes a third of the time of counting booleans.
-    below = (by_class - greatest).sign_().flatten(1).sum(1)
-    if by_class.shape[1] == 1 or (below != -(by_class.shape[1] - 1) * len(labels)).any():
+    sign_sums = (by_class - top_scores).sign_().flatten(1).sum(1)
+    if by_class.shape[1] == 1 or (sign_sums != -(by_class.shape[1] - 1) * len(labels)).any():
         # Either several classes have the highest score, and the first one counts. Or a score is NaN.
-        right = by_class.argmax(1) == labels
-    return losses, right.view(right.shape[0], -1).sum(1).double() / len(labels)
+        is_correct = by_class.argmax(1) == labels
+    return losses, is_correct.view(is_correct.shape[0], -1).sum(1).double() / len(labels)
 
 
 def _compute_mean_squared_error(outputs: Any, labels: Tensor) -> Tensor:
@@ -197,9 +197,9 @@ def _compute_binary_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
 
 def has_same_layout(scores: Tensor, labels: Tensor) -> bool:
     """Return whether reshaping pairs each score with its label. It does not if dimensions are in another order."""
-    ours = [size for size in scores.shape if size != 1]
-    theirs = [size for size in labels.shape if size != 1]
-    return scores.numel() == labels.numel() and (ours == theirs or len(ours) != len(theirs))
+    score_sizes = [size for size in scores.shape if size != 1]
+    label_sizes = [size for size in labels.shape if size != 1]
+    return scores.numel() == labels.numel() and (score_sizes == label_sizes or len(score_sizes) != len(label_sizes))
 
 
 def fit_numbers(outputs: Any, labels: Tensor) -> Tensor:
@@ -233,7 +233,7 @@ def predicts_next_token(outputs: Any, labels: Tensor) -> bool:
 
 
 OBJECTIVES = {
-    "cross_entropy": Objective(_compute_cross_entropy, evaluate_stack=_evaluate_classes, answers="classes"),
+    "cross_entropy": Objective(_compute_cross_entropy, evaluate_stack=_evaluate_class_stack, answers="classes"),
     "binary_cross_entropy": Objective(_compute_binary_cross_entropy, answers="flags"),
     "mse": Objective(_compute_mean_squared_error, answers="numbers"),
     "model": Objective(_read_own_loss, feeds_labels=True),

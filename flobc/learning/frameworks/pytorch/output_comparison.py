@@ -47,35 +47,40 @@ class Behaviour:
         if distance <= self.tolerance:
             return None
 
-        names = [name for name, value in self.constants.items() if other.constants.get(name, value) != value]
-        cause = f", and it has other values in {', '.join(names[:4])}" if names else ""
+        differing_names = [name for name, value in self.constants.items() if other.constants.get(name, value) != value]
+        cause = f", and it has other values in {', '.join(differing_names[:4])}" if differing_names else ""
         return f"its outputs differ from those of the chain's model by {distance:.1%}{cause}"
 
 
 def list_constants(module: nn.Module) -> dict[str, object]:
     """Return what a module holds outside its state dict: numbers as texts, arrays as digests, and lists of these."""
-    known = set(map(id, module.state_dict(keep_vars=True).values()))
+    skipped_ids = set(map(id, module.state_dict(keep_vars=True).values()))
     constants: dict[str, object] = {}
     for path, layer in module.named_modules():
         for key, attribute in (*vars(layer).items(), *layer.named_buffers(recurse=False)):
             if key not in ("training", "_buffers"):
-                constants.update(_list_constants(f"{path}.{key}".lstrip("."), attribute, known))
+                constants.update(_list_constants(f"{path}.{key}".lstrip("."), attribute, skipped_ids))
     return constants
 
 
 def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str, bytes]:
-    """Return ``ModelInfo.constants`` for the buffers and arrays outside the state dict, and perhaps for floats."""
-    known = set(map(id, module.state_dict(keep_vars=True).values()))
+    """Return a digest of each tensor and array that a module holds outside its state dict, by attribute path.
+
+    With ``with_floats``, attributes that are floats or lists of floats are included. The result has the form of
+    ``ModelInfo.constants``.
+    """
+    saved_ids = set(map(id, module.state_dict(keep_vars=True).values()))
     digests = {}
     for path, layer in module.named_modules():
-        # Their values follow from a configuration or from weights, in ways that change between versions.
+        # Skip the layers of these libraries. Their values follow from a configuration or from weights, in ways that
+        # change between versions.
         if type(layer).__module__.startswith(("transformers.", "peft.", "bitsandbytes.", "torchmetrics.")):
             continue
 
         attributes = {} if type(layer).__module__.startswith("flobc.") else vars(layer)
         for key, value in (*attributes.items(), *layer.named_buffers(recurse=False)):
             # Pruning and spectral_norm derive a weight from KEY_orig. Lightning's example is only for its summary.
-            is_left_out = id(value) in known or hasattr(layer, f"{key}_orig") or key.endswith("example_input_array")
+            is_left_out = id(value) in saved_ids or hasattr(layer, f"{key}_orig") or key.endswith("example_input_array")
             array = None if is_left_out else _as_array(value, with_floats)
             if array is not None:
                 digests[f"{path}.{key}".lstrip(".")] = digest_numbers(array)
@@ -83,6 +88,7 @@ def digest_unsaved(module: nn.Module, *, with_floats: bool = False) -> dict[str,
 
 
 def _as_array(value: Any, with_floats: bool) -> npt.NDArray[Any] | None:
+    """Return an attribute's numbers as an array, or None if it is not a constant that ``digest_unsaved`` covers."""
     if isinstance(value, Tensor):
         if value.requires_grad or value.is_meta or value.is_quantized or value.layout != torch.strided:
             return None
@@ -96,18 +102,18 @@ def _as_array(value: Any, with_floats: bool) -> npt.NDArray[Any] | None:
 
 
 def observe(module: nn.Module, run: Run) -> Behaviour:
-    """Run a module in evaluation mode, always with the same random numbers."""
-    stored = [each for each in module.state_dict(keep_vars=True).values() if isinstance(each, Tensor)]
+    """Run a module in evaluation mode with fixed random numbers, and return its outputs and its constants."""
+    state_tensors = [tensor for tensor in module.state_dict(keep_vars=True).values() if isinstance(tensor, Tensor)]
     constants = list_constants(module)
 
-    ModuleState(module, stored).seed_generators(CHECK_SEED)
+    ModuleState(module, state_tensors).seed_generators(CHECK_SEED)
     with own_randomness(CHECK_SEED), torch.no_grad():
-        flat = [view_as_floats(each.detach()).reshape(-1) for each in _list_tensors(run(module.eval()))]
+        flat_outputs = [view_as_floats(tensor.detach()).reshape(-1) for tensor in _list_tensors(run(module.eval()))]
 
-    parts = [each[:: len(each) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for each in flat]
-    outputs = np.nan_to_num(np.concatenate([np.empty(0), *parts]), posinf=0, neginf=0)
-    is_half = any(each.dtype in (torch.float16, torch.bfloat16) for each in stored)
-    return Behaviour(outputs, constants, HALF_TOLERANCE if is_half else _TOLERANCE)
+    output_samples = [tensor[:: len(tensor) // _KEPT_OUTPUTS + 1].cpu().double().numpy() for tensor in flat_outputs]
+    outputs = np.nan_to_num(np.concatenate([np.empty(0), *output_samples]), posinf=0, neginf=0)
+    has_16_bits = any(tensor.dtype in (torch.float16, torch.bfloat16) for tensor in state_tensors)
+    return Behaviour(outputs, constants, HALF_TOLERANCE if has_16_bits else _TOLERANCE)
 
 
 def move_weights(module: nn.Module) -> nn.Module:
@@ -129,20 +135,24 @@ def _list_tensors(outputs: Any) -> Iterator[Tensor]:
         yield from _list_tensors(getattr(outputs, "__dict__", {}))
 
 
-def _list_constants(name: str, value: Any, known: set[int]) -> Iterator[tuple[str, object]]:
+def _list_constants(name: str, value: Any, skipped_ids: set[int]) -> Iterator[tuple[str, object]]:
+    """Yield ``name`` with a comparable form of an attribute's value, or nothing if the value is no constant.
+
+    Objects in ``skipped_ids`` are left out: the tensors of the state dict, and containers that were visited before.
+    """
     if isinstance(value, str):  # such as a path, which may differ from process to process
         return
     if isinstance(value, int | float | np.generic):
         yield name, repr(value)
-    elif id(value) in known:
+    elif id(value) in skipped_ids:
         return
     elif isinstance(value, Tensor):
         yield name, compute_digest((value if value.layout == torch.strided else value.to_dense()).clone())
     elif isinstance(value, np.ndarray):
         yield name, hashlib.sha256(value.tobytes()).digest()
     elif isinstance(value, nn.Module):  # a layer in a plain list is not a submodule
-        yield name, [each for weight in value.parameters() for _, each in _list_constants(name, weight, known)]
+        yield name, [each for weight in value.parameters() for _, each in _list_constants(name, weight, skipped_ids)]
     elif isinstance(value, dict | list | tuple) and value and not name.endswith("_modules"):
-        known.add(id(value))
+        skipped_ids.add(id(value))
         items = value.values() if isinstance(value, dict) else value
-        yield name, [each for item in items for _, each in _list_constants(name, item, known)]
+        yield name, [each for item in items for _, each in _list_constants(name, item, skipped_ids)]

@@ -34,7 +34,7 @@ from flobc.learning.task_api.task import DatasetExamples, Examples, ModelInfo, V
 
 _NUMBERS_PER_PART = 1 << 24
 """How many numbers the gradients and activations of one part have at most, unless a single example has more."""
-_COMPARED = 1 << 16
+_NUM_COMPARED_VALUES = 1 << 16
 """About this many numbers of each gradient are compared to find out whether examples affect each other."""
 _TOLERANCE = 0.01
 _HALF_TOLERANCE = 0.1
@@ -86,12 +86,12 @@ class PerSampleGradients:
             source = self.open_batches(few, replica.flat.device, replica.dtype)
             gradients = iterate(vector, few)
             if isinstance(source, DatasetBatches):  # with the same fixed transforms as the batch
-                gradients = (self._differentiate(replica, vector, one, draws=True) for one in source.split(1))
-            alone = np.concatenate(list(gradients))
+                gradients = (self._differentiate(replica, vector, example, draws=True) for example in source.split(1))
+            example_gradients = np.concatenate(list(gradients))
 
             batch = next(source.split(len(few)))
             # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
-            together = None if self.traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
+            batch_gradient = None if self.traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
@@ -99,7 +99,7 @@ class PerSampleGradients:
             ) from error
 
         tolerance = _HALF_TOLERANCE if replica.dtype.itemsize < 4 else _TOLERANCE
-        if not _is_separable(alone, together, tolerance):
+        if not _is_separable(example_gradients, batch_gradient, tolerance):
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because the gradients of single examples vanish "
                 "or do not add up to that of their batch. Its loss or model probably compares examples, as Cox's and "
@@ -132,10 +132,10 @@ class PerSampleGradients:
         """Yield the gradient of each example's loss, in parts of shape (N, D) that do not grow with the examples."""
         replica = self.load_replica(vector, examples)
         source = self.open_batches(examples, replica.flat.device, replica.dtype)
-        draws = self.traits.draws_evaluation
+        draws_random_numbers = self.traits.draws_evaluation
         if isinstance(source, DatasetBatches):
-            for one, seed in source.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
-                yield self._differentiate(replica, vector, one, seed, draws=draws)
+            for example, seed in source.iterate_alone(hashlib.sha256(vector.tobytes()).digest()):
+                yield self._differentiate(replica, vector, example, seed, draws=draws_random_numbers)
             return
 
         shape = describe_features(examples.features)
@@ -143,16 +143,18 @@ class PerSampleGradients:
             is_pure = self.traits.is_function(training=False)
             self.part_sizes[shape] = self._choose_part_size(replica, next(source.split(1))) if is_pure else 0
 
+        # A part size of 0 means that vmap cannot compute this model.
         if self.part_sizes[shape]:
             names = self._list_names()
             for part in source.split(self.part_sizes[shape]):
                 yield _compute_gradients(replica.module.eval(), names, self.objective, part).cpu().numpy()
             return
 
+        # Compute the examples one by one, each with a seed that depends only on the model and this example.
         model_digest = hashlib.sha256(vector.tobytes()).digest()
-        for row, one in enumerate(source.split(1)):
+        for row, example in enumerate(source.split(1)):
             digest = hashlib.sha256(model_digest + examples[row : row + 1].digest().encode()).digest()
-            yield self._differentiate(replica, vector, one, int.from_bytes(digest[:8]), draws=draws)
+            yield self._differentiate(replica, vector, example, int.from_bytes(digest[:8]), draws=draws_random_numbers)
 
     def _choose_part_size(self, replica: FlatModule, example: Batch) -> int:
         """Return how many examples ``vmap`` should get at once, or 0 if it cannot compute this model."""
@@ -214,31 +216,34 @@ def _count_activations(module: nn.Module, objective: Objective, example: Batch) 
     return int(counter.numbers)
 
 
-def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float32] | None, tolerance: float) -> bool:
+def _is_separable(
+    example_gradients: npt.NDArray[np.float32], batch_gradient: npt.NDArray[np.float32] | None, tolerance: float
+) -> bool:
     """Return whether the gradient of a batch is a weighted sum of its examples' gradients, of which some are not 0.
 
     Any weights are accepted, because the mean over tokens weights each text by its length. Without any gradient, a
     training would publish only noise.
 
     Args:
-        alone: The gradient of each example, of shape (N, D).
-        together: That of their batch, of shape (D,), or None if it is unknown.
+        example_gradients: The gradient of each example, of shape (N, D).
+        batch_gradient: The gradient of their batch, of shape (D,), or None if it is unknown.
         tolerance: The share of a gradient's norm that rounding can explain.
     """
-    is_finite = np.isfinite(alone).all(axis=1)
-    if not (is_finite & alone.any(axis=1)).any():
+    is_finite = np.isfinite(example_gradients).all(axis=1)
+    if not (is_finite & example_gradients.any(axis=1)).any():
         return False
-    if together is None:
+    if batch_gradient is None:
         return True
-    if not (is_finite.all() and np.isfinite(together).all()):
+    if not (is_finite.all() and np.isfinite(batch_gradient).all()):
         return True  # an example has a missing value; training leaves it out
 
-    step = max(1, len(together) // _COMPARED) | 1  # odd, because most layers have an even width
-    single = alone[:, ::step].T.astype(np.float64)
-    whole = together[::step].astype(np.float64)
-    rest = whole - single @ np.linalg.lstsq(single, whole)[0]
-    scale = max(np.linalg.norm(whole), np.linalg.norm(single) / len(alone))
-    return bool(np.linalg.norm(rest) <= tolerance * scale)
+    stride = max(1, len(batch_gradient) // _NUM_COMPARED_VALUES) | 1  # odd, because most layers have an even width
+    example_columns = example_gradients[:, ::stride].T.astype(np.float64)
+    batch_column = batch_gradient[::stride].astype(np.float64)
+    # Fit the batch's gradient to the examples' gradients by least squares. Only rounding may remain.
+    residual = batch_column - example_columns @ np.linalg.lstsq(example_columns, batch_column)[0]
+    scale = max(np.linalg.norm(batch_column), np.linalg.norm(example_columns) / len(example_gradients))
+    return bool(np.linalg.norm(residual) <= tolerance * scale)
 
 
 def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:
@@ -249,10 +254,10 @@ def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:
 def _compute_loss(
     module: nn.Module, objective: Objective, weights: dict[str, Tensor], inputs: Inputs, labels: Tensor
 ) -> Tensor:
-    more = {"labels": labels} if objective.feeds_labels else {}
+    label_kwargs = {"labels": labels} if objective.feeds_labels else {}
     if isinstance(inputs, dict):
-        return objective.loss(functional_call(module, weights, (), more | inputs), labels)
-    return objective.loss(functional_call(module, weights, (inputs,), more), labels)
+        return objective.loss(functional_call(module, weights, (), label_kwargs | inputs), labels)
+    return objective.loss(functional_call(module, weights, (inputs,), label_kwargs), labels)
 
 
 def _compute_gradients(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
@@ -260,8 +265,10 @@ def _compute_gradients(module: nn.Module, names: list[str], objective: Objective
 
     def compute_loss(weights: dict[str, Tensor], inputs: Any, labels: Tensor) -> Tensor:
         # The model gets a batch of one example, so no example can affect another one.
-        one = {name: value[None] for name, value in inputs.items()} if isinstance(inputs, dict) else inputs[None]
-        return _compute_loss(module, objective, weights, one, labels[None])
+        batch_of_one = (
+            {name: value[None] for name, value in inputs.items()} if isinstance(inputs, dict) else inputs[None]
+        )
+        return _compute_loss(module, objective, weights, batch_of_one, labels[None])
 
     labels = require_tensor(batch.labels)
     gradients = vmap(grad(compute_loss), in_dims=(None, 0, 0))(_read_weights(module, names), batch.inputs, labels)

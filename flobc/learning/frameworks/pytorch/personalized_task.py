@@ -72,15 +72,17 @@ class PersonalizedTask(TorchTask):
         layers = [self.local_layers] if isinstance(self.local_layers, str) else self.local_layers
         places: dict[str, tuple[slice, tuple[int, ...]]] = {}
         for layer in layers:
-            found = {
+            layer_places = {
                 tensor.name: (slice(start, stop), tensor.shape)
                 for tensor, start, stop in info.layout
                 if fnmatchcase(tensor.name, layer) or fnmatchcase(tensor.name, f"{layer}.*")
             }
-            if not found:
-                names = ", ".join(tensor.name for tensor, _, _ in info.layout[-6:])
-                raise UsageError(f"The model of {self.name} trains no layer {layer!r}; its last tensors are {names}.")
-            places |= found
+            if not layer_places:
+                last_names = ", ".join(tensor.name for tensor, _, _ in info.layout[-6:])
+                raise UsageError(
+                    f"The model of {self.name} trains no layer {layer!r}; its last tensors are {last_names}."
+                )
+            places |= layer_places
 
         if all(tensor.name in places for tensor in info.tensors if tensor.kind == "train"):
             raise UsageError(f"All layers of {self.name} are local, so trainers would share nothing; name fewer.")
@@ -123,23 +125,23 @@ class PersonalizedTask(TorchTask):
         from safetensors.numpy import load, save  # noqa: PLC0415
 
         self.model_info()  # finds the places of the local layers
-        start = vector.copy()
+        start_vector = vector.copy()
         if state:
             try:
-                own = load(state)
+                stored_layers = load(state)
                 for name, (place, _) in self._places.items():
-                    start[place] = own[name].reshape(-1)
+                    start_vector[place] = stored_layers[name].reshape(-1)
             except (SafetensorError, KeyError, ValueError) as error:
                 raise DataError(
                     f"A trainer's stored local layers do not fit {self.name} ({error}); restore or delete its state."
                 ) from error
 
-        result = super().train(start, examples, settings, seed)
+        result = super().train(start_vector, examples, settings, seed)
         if not np.isfinite(result.vector).all():
             return result, state  # such an update is never published, and must not spoil later trainings
 
-        layers = {name: result.vector[place].reshape(shape) for name, (place, shape) in self._places.items()}
-        return replace(result, vector=self._combine(shared=result.vector, local=vector)), save(layers)
+        trained_layers = {name: result.vector[place].reshape(shape) for name, (place, shape) in self._places.items()}
+        return replace(result, vector=self._combine(shared=result.vector, local=vector)), save(trained_layers)
 
     def _combine(self, shared: Vector, local: Vector) -> Vector:
         combined = shared.copy()
@@ -195,19 +197,21 @@ class PersonalizedTask(TorchTask):
         return super().list_advice(*self._fit(vector, test), is_private=is_private)
 
     def _fit(self, vector: Vector, examples: Examples) -> tuple[Vector, Examples]:
-        """Return the model with local layers for these examples, and the examples that it has not seen."""
+        """Train only the local layers on half of the examples. Return the resulting model and the other half."""
         if len(examples) < 4:  # BatchNorm needs two examples in each half
             return vector, examples
 
         info = self.model_info()
         order = np.random.default_rng(_FITTING_SEED).permutation(len(examples))
-        seen, unseen = (examples[rows] for rows in np.array_split(order, 2))
+        fitting_half, scoring_half = (examples[rows] for rows in np.array_split(order, 2))
 
-        learnt = [tensor.name for tensor in info.tensors if tensor.kind == "train" and tensor.name in self._places]
-        with self._explained(seen):
-            only = [self._places[name][0] for name in learnt]
-            fitted = self._train(vector, seen, self.default_settings, _FITTING_SEED, only).vector
-        return self._combine(shared=vector, local=fitted), unseen
+        local_weight_names = [
+            tensor.name for tensor in info.tensors if tensor.kind == "train" and tensor.name in self._places
+        ]
+        with self._explained(fitting_half):
+            local_ranges = [self._places[name][0] for name in local_weight_names]
+            fitted_vector = self._train(vector, fitting_half, self.default_settings, _FITTING_SEED, local_ranges).vector
+        return self._combine(shared=vector, local=fitted_vector), scoring_half
 
     def require_gradients(self) -> None:
         """Refuse differential privacy.

@@ -54,9 +54,9 @@ def validate_single_rank(module: nn.Module) -> None:
     """
     parameters: list[Any] = list(filter(is_distributed, module.parameters()))
     wrappers: list[Any] = [part for part in module.modules() if isinstance(part, nn.parallel.DistributedDataParallel)]
-    sizes = [each.device_mesh.size() for each in parameters] + [each.process_group.size() for each in wrappers]
-    if max(sizes, default=1) > 1:
+    rank_counts = [each.device_mesh.size() for each in parameters] + [each.process_group.size() for each in wrappers]
+    if max(rank_counts, default=1) > 1:
         raise UsageError(
-            f"The model is distributed over {max(sizes)} ranks, but a TorchTask trains in one process; run your "
+            f"The model is distributed over {max(rank_counts)} ranks, but a TorchTask trains in one process; run your "
             "training script as the trainer instead (`flobc docs scripts`)."
         )

@@ -32,7 +32,7 @@ from flobc.learning.task_api.capabilities import Outcomes
 
 Kind = Literal["classes", "flags", "numbers"]
 DECLARE = "say what the model predicts with loss=Objective(loss, answers=...) (`flobc docs losses-and-metrics losses`)"
-_TINY = 1e-300
+_SMALLEST_PROBABILITY = 1e-300
 """Replaces a probability of 0, whose logarithm would look like the output of a model that diverged."""
 
 
@@ -99,8 +99,8 @@ def has_background_channel(objective: Objective, predictions: Predictions) -> bo
         return False
 
     loss = get_given(objective).given
-    parts = loss.modules() if isinstance(loss, nn.Module) and objective.select is None else ()
-    if any(not getattr(part, "include_background", True) for part in parts):
+    loss_modules = loss.modules() if isinstance(loss, nn.Module) and objective.select is None else ()
+    if any(not getattr(loss_module, "include_background", True) for loss_module in loss_modules):
         return True
 
     is_one_hot = predictions.targets.sum(1) == 1
@@ -112,11 +112,15 @@ def select_compared(objective: Objective, outputs: Any, labels: Labels) -> tuple
     if objective.select is None:
         return outputs, labels
 
-    outputs, chosen = objective.select(outputs, unwrap_labels(labels))
-    if isinstance(chosen, Tensor):
-        return outputs, chosen if chosen.is_floating_point() or isinstance(labels, Tensor) else chosen.long()
-    is_listed = isinstance(labels, NestedLabels) and labels.is_listed and isinstance(chosen, list | tuple)
-    return outputs, NestedLabels(chosen, len(labels), is_listed)
+    outputs, selected_labels = objective.select(outputs, unwrap_labels(labels))
+    if isinstance(selected_labels, Tensor):
+        return outputs, selected_labels if selected_labels.is_floating_point() or isinstance(
+            labels, Tensor
+        ) else selected_labels.long()
+    has_entry_per_example = (
+        isinstance(labels, NestedLabels) and labels.is_listed and isinstance(selected_labels, list | tuple)
+    )
+    return outputs, NestedLabels(selected_labels, len(labels), has_entry_per_example)
 
 
 def read_predictions(objective: Objective, outputs: Any, labels: Labels) -> Predictions | None:
@@ -128,11 +132,11 @@ def read_predictions(objective: Objective, outputs: Any, labels: Labels) -> Pred
     """
     answers = objective.answers
     if answers is None:
-        has_own_loss = objective.feeds_labels and isinstance(labels, Tensor)
-        return _read_model_output(outputs, require_tensor(labels)) if has_own_loss else None
+        model_computes_loss = objective.feeds_labels and isinstance(labels, Tensor)
+        return _read_model_output(outputs, require_tensor(labels)) if model_computes_loss else None
 
-    outputs, selected = select_compared(objective, outputs, labels)
-    labels = require_tensor(selected)
+    outputs, selected_labels = select_compared(objective, outputs, labels)
+    labels = require_tensor(selected_labels)
     if answers in ("classes", "class_probabilities"):
         scores, labels = _read_classes(objective, outputs, labels)
         return Predictions("classes", scores if answers == "classes" else _compute_logarithm(scores), labels)
@@ -140,32 +144,38 @@ def read_predictions(objective: Objective, outputs: Any, labels: Labels) -> Pred
     scores = find_scores(outputs)
     _require_fit(has_same_layout(scores, labels), scores, labels)
     if answers == "numbers":
-        return _pair("numbers", scores, labels)
+        return _build_predictions("numbers", scores, labels)
 
     if answers == "flag_probabilities":
+        # Turn probabilities into logits: log(p) - log(1 - p).
         scores = _compute_logarithm(scores) - _compute_logarithm(1 - scores.double())
     if get_ignored(objective) != IGNORED:
         labels = labels.masked_fill(labels == get_ignored(objective), IGNORED)
-    return _pair("flags", scores, labels)
+    return _build_predictions("flags", scores, labels)
 
 
 def read_outcomes(objective: Objective, outputs: Any, labels: Labels, *, is_survival: bool) -> Outcomes | None:
     """Return the predictions for a batch as arrays, or None unless each example has exactly one known outcome."""
     if is_survival:
-        outputs, selected = select_compared(objective, outputs, labels)
+        outputs, selected_labels = select_compared(objective, outputs, labels)
         risks = find_scores(outputs).cpu().double().flatten().numpy()
-        observed = require_tensor(selected).cpu().double().numpy()
+        observed = require_tensor(selected_labels).cpu().double().numpy()
         return Outcomes("survival", risks, observed) if observed.shape == (len(risks), 2) else None
 
-    found = read_predictions(objective, outputs, labels)
-    if found is None or found.scores.dim() != 2 or found.labels.numel() != len(found.scores) or not found.known.all():
+    predictions = read_predictions(objective, outputs, labels)
+    if (
+        predictions is None
+        or predictions.scores.dim() != 2
+        or predictions.labels.numel() != len(predictions.scores)
+        or not predictions.known.all()
+    ):
         return None
 
-    scores = found.scores.cpu().double()
-    targets = found.targets.cpu().flatten()
-    if found.kind == "numbers":
+    scores = predictions.scores.cpu().double()
+    targets = predictions.targets.cpu().flatten()
+    if predictions.kind == "numbers":
         return Outcomes("number", scores.flatten().numpy(), targets.double().numpy())
-    logits = scores if found.kind == "classes" else functional.pad(scores, (1, 0))  # "no" gets the logit 0
+    logits = scores if predictions.kind == "classes" else functional.pad(scores, (1, 0))  # "no" gets the logit 0
     return Outcomes("classes", logits.numpy(), targets.numpy())
 
 
@@ -181,10 +191,10 @@ def join_outcomes(batches: Sequence[Outcomes | None], examples: int) -> Outcomes
 
 
 def _compute_logarithm(probabilities: Tensor) -> Tensor:
-    return probabilities.double().clamp(min=_TINY).log()
+    return probabilities.double().clamp(min=_SMALLEST_PROBABILITY).log()
 
 
-def _pair(kind: Kind, scores: Tensor, labels: Tensor) -> Predictions:
+def _build_predictions(kind: Kind, scores: Tensor, labels: Tensor) -> Predictions:
     """Give scores and labels the same shape, (N, K, ...)."""
     shape = tuple(scores.shape if scores.dim() > labels.dim() else labels.shape)
     if len(shape) == 3 and kind == "numbers":  # a forecast: each time and quantity is its own target
@@ -203,6 +213,7 @@ def _read_classes(objective: Objective, outputs: Any, labels: Tensor) -> tuple[T
             "yes-or-no labels use loss='binary_cross_entropy' or another loss with a sigmoid, and for numbers 'mse'."
         )
 
+    # Labels of the same shape as the scores are class probabilities, or one-hot.
     if labels.shape == scores.shape:
         if not torch.allclose(labels.sum(1).float(), labels.new_ones((), dtype=torch.float32), atol=0.02):
             raise UsageError(
@@ -211,6 +222,7 @@ def _read_classes(objective: Objective, outputs: Any, labels: Tensor) -> tuple[T
             )
         return scores, labels.argmax(1)
 
+    # Otherwise they are class numbers, possibly with an extra dimension of size 1.
     if labels.dim() == scores.dim():
         _require_fit(labels.shape[1] == 1, scores, labels)
         labels = labels[:, 0]
@@ -237,7 +249,11 @@ def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> None:
 
 
 def _read_model_output(outputs: Any, labels: Tensor) -> Predictions | None:
-    """Read the output of a model that computes its own loss. In doubt, a meaning must reproduce that loss."""
+    """Return the predictions of a model that computes its own loss, or None if their meaning is unknown.
+
+    The shapes of logits and labels may allow several meanings. Then the first is taken whose usual loss equals the loss
+    that the model has returned.
+    """
     scores = find_field(outputs, "logits")
     if not isinstance(scores, Tensor):
         return None
@@ -245,58 +261,58 @@ def _read_model_output(outputs: Any, labels: Tensor) -> Predictions | None:
     candidates = []
     if has_same_layout(scores, labels):
         if 0 <= labels.min() <= labels.max() <= 1:
-            candidates.append(_pair("flags", scores, labels))
-        candidates.append(_pair("numbers", scores, labels))
+            candidates.append(_build_predictions("flags", scores, labels))
+        candidates.append(_build_predictions("numbers", scores, labels))
     elif labels.is_floating_point():
         return None
     elif predicts_next_token(outputs, labels) and scores.dim() == 3:
         if hasattr(outputs, "past_key_values"):
-            return _shift(scores, labels)
+            return _pair_with_next_token(scores, labels)
         # Models for speech with the CTC loss use the same class of output as the oldest language models.
         if scores.shape[:2] == labels.shape:
-            candidates.append(_shift(scores, labels))
+            candidates.append(_pair_with_next_token(scores, labels))
     elif scores.shape[:-1] == labels.shape:
-        classes = Predictions("classes", scores.movedim(-1, 1), labels)
+        class_predictions = Predictions("classes", scores.movedim(-1, 1), labels)
         if labels.dim() == 1 or type(outputs).__module__.startswith("transformers."):
-            return classes
-        candidates = [classes, _shift(scores, labels)]
+            return class_predictions
+        candidates = [class_predictions, _pair_with_next_token(scores, labels)]
 
-    loss = find_field(outputs, "loss")
-    return next((candidate for candidate in candidates if _has_loss(candidate, loss)), None)
+    model_loss = find_field(outputs, "loss")
+    return next((candidate for candidate in candidates if _reproduces_loss(candidate, model_loss)), None)
 
 
-def _shift(scores: Tensor, labels: Tensor) -> Predictions:
+def _pair_with_next_token(scores: Tensor, labels: Tensor) -> Predictions:
     """Pair the scores at each position with the next token."""
     return Predictions("classes", scores[:, -labels.shape[1] : -1].movedim(-1, 1), labels[:, 1:])
 
 
-def _has_loss(predictions: Predictions, loss: object) -> bool:
+def _reproduces_loss(predictions: Predictions, loss: object) -> bool:
     """Return whether the usual loss for these predictions equals the model's own ``loss``."""
     rows = predictions.flatten()
     scores = rows.scores.float()
     if rows.kind != "classes":
-        compute = functional.mse_loss if rows.kind == "numbers" else functional.binary_cross_entropy_with_logits
-        expected = compute(scores, rows.labels.float())
+        loss_function = functional.mse_loss if rows.kind == "numbers" else functional.binary_cross_entropy_with_logits
+        usual_loss = loss_function(scores, rows.labels.float())
     elif ((rows.labels < 0) | (rows.labels >= scores.shape[1])).any():
         return False
     else:
-        expected = functional.cross_entropy(scores, rows.labels)
+        usual_loss = functional.cross_entropy(scores, rows.labels)
 
     if not isinstance(loss, Tensor):
         return False
     tolerance = max(1e-5, 4 * torch.finfo(rows.scores.dtype).eps)
-    return torch.allclose(loss.float().mean(), expected, rtol=tolerance, atol=1e-6, equal_nan=True)
+    return torch.allclose(loss.float().mean(), usual_loss, rtol=tolerance, atol=1e-6, equal_nan=True)
 
 
 def count_correct(objective: Objective, outputs: Any, labels: Labels) -> Tensor:
     """Return the numbers of correct answers and of all answers in a batch: (2,). Without an accuracy, both are 0."""
     if objective.correct is not None:
-        right = objective.correct(outputs, unwrap_labels(labels)).double()
-        return torch.stack([right.sum(), torch.ones_like(right).sum()])
+        is_correct = objective.correct(outputs, unwrap_labels(labels)).double()
+        return torch.stack([is_correct.sum(), torch.ones_like(is_correct).sum()])
 
     predictions = None if objective.answers == "numbers" else read_predictions(objective, outputs, labels)
     if predictions is None or predictions.kind == "numbers":
         return torch.zeros(2, dtype=torch.float64)
-    known = predictions.known
-    right = (predictions.decisions == predictions.targets) & known
-    return torch.stack([right.sum(), known.sum()]).double()
+    is_known = predictions.known
+    is_correct = (predictions.decisions == predictions.targets) & is_known
+    return torch.stack([is_correct.sum(), is_known.sum()]).double()

@@ -74,16 +74,18 @@ Metrics = Metric | Iterable[Metric] | Mapping[str, Metric]
 
 R2 = ChainMetric("r2", higher_is_better=True)
 
-_COLUMNS = ("loss", "height", "accepted", "rejected", "seconds", "site", "examples")
+_RESERVED_NAMES = ("loss", "height", "accepted", "rejected", "seconds", "site", "examples")
 """Rows of results have these columns beside the metrics."""
-_EVALUATED = ("loss", "accuracy")
-_UNKNOWN = f"the loss does not say what the outputs mean; {DECLARE}"
-_UNCLEAR = (
+_EVALUATION_FIELDS = ("loss", "accuracy")
+_UNKNOWN_MEANING_REASON = f"the loss does not say what the outputs mean; {DECLARE}"
+_UNCLEAR_FLAGS_REASON = (
     "the yes-or-no labels have three dimensions, and it is unclear which of them holds the flags; give the task an "
     "Objective whose function 'select' returns (N * T, K) for K flags per step, or (N, 1, H, W) for a mask"
 )
-_LABELS = re.compile(r"(y_?|true_|gt_|ground_)?(labels?|targets?|truths?|trues?|actuals?|gts?|gold|references?)|y")
-_OUTPUTS = re.compile(r"(y_?)?(pred\w*|prob\w*|logits?|outputs?|hat)")
+_LABEL_PARAMETER = re.compile(
+    r"(y_?|true_|gt_|ground_)?(labels?|targets?|truths?|trues?|actuals?|gts?|gold|references?)|y"
+)
+_OUTPUT_PARAMETER = re.compile(r"(y_?)?(pred\w*|prob\w*|logits?|outputs?|hat)")
 
 
 @dataclass(frozen=True)
@@ -109,7 +111,7 @@ class _Batch:
     def require(self, *kinds: str) -> Predictions:
         """Return the predictions, which must be known and, if ``kinds`` are given, of one of them."""
         if self.predictions is None:
-            raise ValueError(_UNKNOWN)
+            raise ValueError(_UNKNOWN_MEANING_REASON)
         if kinds and self.predictions.kind not in kinds:
             raise ValueError(f"it needs {' or '.join(kinds)}, but the model predicts {self.predictions.kind}")
         return self.predictions
@@ -122,20 +124,22 @@ class _Batch:
 
     def get_inputs(self, metric: Any) -> tuple[Any, Labels]:
         """Return outputs and labels in the form that this metric takes."""
-        origin = find_origin(metric)
-        needs_masks = ".segmentation." in origin or (origin.startswith("monai.") and ".regression." not in origin)
-        if origin and (needs_masks or self.predictions is not None):
+        library_module = find_origin(metric)
+        needs_masks = ".segmentation." in library_module or (
+            library_module.startswith("monai.") and ".regression." not in library_module
+        )
+        if library_module and (needs_masks or self.predictions is not None):
             return build_inputs(metric, self.require())
 
         scores, labels = self.raw
-        is_users_own = not origin and metric is not compute_concordance
-        if is_users_own or ".detection." in origin:
+        is_user_metric = not library_module and metric is not compute_concordance
+        if is_user_metric or ".detection." in library_module:
             return scores, labels
 
         labels = require_tensor(labels)
-        if origin and scores.numel() == labels.numel() == len(labels):
+        if library_module and scores.numel() == labels.numel() == len(labels):
             scores = scores.reshape(labels.shape)
-        return scores, labels.long() if ".classification." in origin else labels
+        return scores, labels.long() if ".classification." in library_module else labels
 
 
 class _Accumulator:
@@ -215,9 +219,15 @@ class _Overlap(_Accumulator):
         self._has_background_channel &= has_background_channel(batch.objective, predictions)
 
     def compute(self) -> float:
-        both, found, wanted = self._counts[:, int(self._has_background_channel) :, 1:]  # class 0 is the background
-        overlap = 2 * both / (found + wanted) if self._is_dice else both / (found + wanted - both)
-        return float(overlap[wanted > 0].mean())
+        num_correct, num_predicted, num_labelled = self._counts[
+            :, int(self._has_background_channel) :, 1:
+        ]  # class 0 is the background
+        overlap = (
+            2 * num_correct / (num_predicted + num_labelled)
+            if self._is_dice
+            else num_correct / (num_predicted + num_labelled - num_correct)
+        )
+        return float(overlap[num_labelled > 0].mean())
 
 
 class _Perplexity(_Accumulator):
@@ -250,9 +260,12 @@ def count_classes(rows: Predictions) -> Tensor:
     shape = (1, width) if rows.kind == "classes" else (width, 2)
     offsets = 0 if rows.kind == "classes" else 2 * torch.arange(width)  # each flag has its own two bins
 
-    found = (rows.decisions + offsets)[rows.known]
-    wanted = (rows.targets + offsets)[rows.known]
-    counts = [each.bincount(minlength=math.prod(shape)) for each in (found[found == wanted], found, wanted)]
+    predicted_bins = (rows.decisions + offsets)[rows.known]
+    label_bins = (rows.targets + offsets)[rows.known]
+    counts = [
+        bins.bincount(minlength=math.prod(shape))
+        for bins in (predicted_bins[predicted_bins == label_bins], predicted_bins, label_bins)
+    ]
     return torch.stack(counts).view(3, *shape).double()
 
 
@@ -279,12 +292,12 @@ def compute_concordance(risks: Tensor, labels: Tensor) -> float:
     has_time = ~np.isnan(times)
     counts = count_pairs(values[has_time], times[has_time], events[has_time] == 1)
 
-    pairs = counts.comparable.sum() / 2
-    lead = counts.concordant.sum() - pairs  # concordant minus discordant pairs
-    return (1 + lead / pairs) / 2 if pairs else math.nan
+    num_pairs = counts.comparable.sum() / 2
+    lead = counts.concordant.sum() - num_pairs  # concordant minus discordant pairs
+    return (1 + lead / num_pairs) / 2 if num_pairs else math.nan
 
 
-_NAMED: dict[str, Callable[[], _Accumulator]] = {
+_BUILT_IN_METRICS: dict[str, Callable[[], _Accumulator]] = {
     "dice": partial(_Overlap, is_dice=True),
     "iou": partial(_Overlap, is_dice=False),
     "concordance_index": partial(_Accumulator, compute_concordance),
@@ -309,15 +322,15 @@ class MetricAccumulator:
         self._has_unclear_flags = has_unclear_flags
         self._is_finite = True
         self._has_meaning = False
-        self._extremes: set[float] = set()
-        self._choose(metrics)
+        self._label_extremes: set[float] = set()
+        self._set_metrics(metrics)
 
-    def _choose(self, metrics: Metrics) -> None:
+    def _set_metrics(self, metrics: Metrics) -> None:
         self._metrics = name_metrics(metrics)
         self._accumulators = {
             name: _build_accumulator(name, metric)
             for name, metric in self._metrics.items()
-            if not (isinstance(metric, str) and metric in _EVALUATED)
+            if not (isinstance(metric, str) and metric in _EVALUATION_FIELDS)
         }
 
     def update(self, outputs: Any, labels: Labels) -> None:
@@ -330,7 +343,7 @@ class MetricAccumulator:
         validate_signs(self._objective, labels)
         batch = _Batch(self._objective, outputs, labels)
         if not self._metrics:  # the defaults depend on the outputs
-            self._choose(["accuracy"] if self._has_unclear_flags else _list_defaults(batch))
+            self._set_metrics(["accuracy"] if self._has_unclear_flags else _list_defaults(batch))
         if batch.predictions is not None:
             self._note_labels(batch.predictions)
 
@@ -342,18 +355,19 @@ class MetricAccumulator:
         for name, accumulator in self._accumulators.items():
             with _explained(name):
                 if self._has_unclear_flags and _separates_flags(accumulator):
-                    raise ValueError(_UNCLEAR)
+                    raise ValueError(_UNCLEAR_FLAGS_REASON)
                 accumulator.update(batch)
 
     def _note_labels(self, predictions: Predictions) -> None:
+        """Check that a batch's labels are in range, and record enough of them to tell whether all labels are equal."""
         self._has_meaning = True
         validate_labels(self._objective, predictions, compute_label_range("test", predictions.labels.numpy(), IGNORED))
 
         # Two different labels are enough to know that not all are equal.
-        if len(self._extremes) < 2:
+        if len(self._label_extremes) < 2:
             targets = predictions.targets[predictions.known]
             if len(targets):
-                self._extremes |= {float(targets.min()), float(targets.max())}
+                self._label_extremes |= {float(targets.min()), float(targets.max())}
 
     def compute(self, evaluation: Evaluation) -> dict[str, float]:
         """Return ``loss`` and all metrics by name. A metric is NaN if the model's output is not finite."""
@@ -363,24 +377,32 @@ class MetricAccumulator:
                 if name in self._accumulators:
                     results |= self._compute_one(name)
                 elif metric == "accuracy" and math.isnan(evaluation.accuracy) and self._objective.correct is None:
-                    raise ValueError("it needs labels of classes or flags" if self._has_meaning else _UNKNOWN)
+                    raise ValueError(
+                        "it needs labels of classes or flags" if self._has_meaning else _UNKNOWN_MEANING_REASON
+                    )
                 else:
                     results[name] = getattr(evaluation, str(metric))
         return results
 
     def _compute_one(self, name: str) -> dict[str, float]:
+        """Return the values of one metric by name. A metric with a value for each class has several.
+
+        The values are NaN if an output was not finite, or if all labels are equal and the metric is then undefined.
+        """
         if not self._is_finite:
             return {name: math.nan}
 
         accumulator = self._accumulators[name]
         value = accumulator.compute()
         if isinstance(value, Mapping) and ".detection." in find_origin(accumulator.metric):
-            value = value.get(name, next(iter(value.values())))  # the first, such as map, sums up the others
+            value = value.get(name, next(iter(value.values())))  # the first value, such as mAP, is the summary
             value = math.nan if value.eq(-1).all() else value  # COCO's mark for a value without any box
 
         values = _name_values(name, value)
-        is_uniform = len(self._extremes) == 1 and is_undefined(accumulator.metric, *self._extremes)
-        return dict.fromkeys(values, math.nan) if is_uniform else values
+        is_undefined_for_labels = len(self._label_extremes) == 1 and is_undefined(
+            accumulator.metric, *self._label_extremes
+        )
+        return dict.fromkeys(values, math.nan) if is_undefined_for_labels else values
 
 
 def _separates_flags(accumulator: _Accumulator) -> bool:
@@ -389,11 +411,14 @@ def _separates_flags(accumulator: _Accumulator) -> bool:
 
 
 def choose_chain_metric(objective: Objective, metrics: Metrics) -> ChainMetric | None:
-    """Return the first metric, or else the one that the loss implies. Parties without data must find the same."""
-    named = name_metrics(metrics)
-    if named:
-        name = next(iter(named))
-        return None if name == "loss" else ChainMetric(name, find_direction(named[name]))
+    """Return the metric that validators measure: the first of ``metrics``, or else the one that the loss implies.
+
+    Return None if that is only the loss. No data is used, because parties without data must choose the same metric.
+    """
+    metrics_by_name = name_metrics(metrics)
+    if metrics_by_name:
+        name = next(iter(metrics_by_name))
+        return None if name == "loss" else ChainMetric(name, find_direction(metrics_by_name[name]))
 
     if objective.correct is not None:
         return ACCURACY
@@ -405,6 +430,7 @@ def choose_chain_metric(objective: Objective, metrics: Metrics) -> ChainMetric |
 
 
 def _list_defaults(batch: _Batch) -> list[str]:
+    """Return the names of the metrics for a task that names none, judging by its first batch."""
     predictions = batch.predictions
     if predictions is None:
         return ["loss" if batch.objective.correct is None else "accuracy"]
@@ -447,17 +473,18 @@ def name_metrics(metrics: Metrics) -> dict[str, Metric]:
     Raises:
         UsageError: One is not a metric, or its name is taken.
     """
-    named: dict[str, Metric] = {}
+    metrics_by_name: dict[str, Metric] = {}
     for name, metric in _iterate_named(metrics):
         if isinstance(metric, type) or not (isinstance(metric, str) or callable(metric) or hasattr(metric, "reset")):
             raise UsageError(f"A metric must be a name, a function or a metric object, not {metric!r}.")
-        if name in named or (name in _COLUMNS and not (isinstance(metric, str) and metric == name)):
+        if name in metrics_by_name or (name in _RESERVED_NAMES and not (isinstance(metric, str) and metric == name)):
             raise UsageError(f"Two results would be called {name!r}; name the metrics with a dictionary.")
-        named[name] = metric
-    return named
+        metrics_by_name[name] = metric
+    return metrics_by_name
 
 
 def _iterate_named(metrics: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the metric for each entry of ``metrics``, which may be nested lists and dictionaries."""
     if hasattr(metrics, "items"):  # a MetricCollection is not a Mapping
         for name, metric in metrics.items():
             if hasattr(metric, "items"):
@@ -475,8 +502,13 @@ def _iterate_named(metrics: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _build_accumulator(name: str, metric: Metric) -> _Accumulator:
+    """Return the accumulator that fits a metric. Raise UsageError for a function that takes the labels first.
+
+    A function is taken to be in scikit-learn's form if its first parameter is ``y_true``, or if it has three like a
+    scorer. That form may take the labels first.
+    """
     if isinstance(metric, str):
-        return _NAMED[metric]() if metric in _NAMED else _ScikitLearn(find_scorer(metric))
+        return _BUILT_IN_METRICS[metric]() if metric in _BUILT_IN_METRICS else _ScikitLearn(find_scorer(metric))
     if hasattr(metric, "reset"):
         return _Stateful(metric)
 
@@ -485,7 +517,7 @@ def _build_accumulator(name: str, metric: Metric) -> _Accumulator:
     parameters = [] if origin else list_parameters(metric)
     if origin.startswith("sklearn.") or len(parameters) == 3 or parameters[:1] == ["y_true"]:
         return _ScikitLearn(metric)
-    if any(map(_LABELS.fullmatch, parameters[:1])) or any(map(_OUTPUTS.fullmatch, parameters[1:])):
+    if any(map(_LABEL_PARAMETER.fullmatch, parameters[:1])) or any(map(_OUTPUT_PARAMETER.fullmatch, parameters[1:])):
         raise UsageError(
             f"The metric {name} takes {parameters[0]!r} first, but would get the model's outputs there; write it as "
             "f(outputs, labels), or like scikit-learn as f(y_true, y_pred)."
@@ -501,11 +533,11 @@ def find_scorer(name: str) -> Scorer:
     """
     from sklearn.metrics import get_scorer, get_scorer_names  # noqa: PLC0415 - takes seconds
 
-    known = get_scorer_names()
-    if name not in known:
+    scorer_names = get_scorer_names()
+    if name not in scorer_names:
         raise UsageError(
-            f"There is no metric {name!r}{suggest(name, [*_NAMED, *known])} Use {', '.join(_NAMED)}, or a name that "
-            "scikit-learn accepts as `scoring`."
+            f"There is no metric {name!r}{suggest(name, [*_BUILT_IN_METRICS, *scorer_names])} "
+            f"Use {', '.join(_BUILT_IN_METRICS)}, or a name that scikit-learn accepts as `scoring`."
         )
     scorer: Scorer = get_scorer(name)
     return scorer

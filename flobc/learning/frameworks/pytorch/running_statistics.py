@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from torch import nn
 
-_NAMES = ("running_mean", "running_var")
+_STATISTICS_NAMES = ("running_mean", "running_var")
 
 Module = TypeVar("Module", bound=nn.Module)
 
@@ -33,7 +33,7 @@ def freeze_statistics(module: Module) -> Module:
         >>> layer(torch.tensor([[4.0], [6.0]])).round().tolist(), layer.running_mean.tolist()
         ([[4.0], [6.0]], [0.0])
     """
-    layers: list[Any] = [layer for layer in module.modules() if getattr(layer, _NAMES[0], None) is not None]
+    layers: list[Any] = [layer for layer in module.modules() if getattr(layer, _STATISTICS_NAMES[0], None) is not None]
     for layer in layers:
         if not isinstance(layer, nn.InstanceNorm1d | nn.InstanceNorm2d | nn.InstanceNorm3d):
             layer.track_running_stats = False
@@ -50,7 +50,7 @@ def list_statistics(module: nn.Module) -> set[str]:
     """Return the names in the state dict of the running statistics that are not frozen."""
     names = set()
     for path, layer in module.named_modules(remove_duplicate=False):
-        for key in _NAMES:
+        for key in _STATISTICS_NAMES:
             if getattr(layer, "track_running_stats", True) and getattr(layer, key, None) is not None:
                 names.add(f"{path}.{key}".removeprefix("."))
     return names

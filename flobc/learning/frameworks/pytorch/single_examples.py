@@ -22,27 +22,28 @@ Answered = tuple[Any, Labels]
 """A model's outputs for a batch, and the labels."""
 _ROUNDING = 1e-3
 """Losses add small constants inside logarithms, so that of a single example is not exactly 0."""
-_JOINED_NUMBERS = 1 << 22
+_MAX_JOINED_NUMBERS = 1 << 22
 """Joined outputs and labels take at most 16 MiB in float32. Those of whole scans would fill the memory."""
 
 
 def join_single_examples(batches: Iterable[Answered], loss: Measure, training_batch: int) -> Iterator[Answered]:
-    """Yield the batches, with consecutive ones of a single row joined to ``training_batch`` rows.
+    """Yield outputs and labels batch by batch, with consecutive single examples joined into larger batches.
 
-    If that is 1, the loss may be written for one example. Rows are then joined only if it says nothing about any.
-    A short last batch about which it says nothing, such as one without an event, joins the batch before it.
+    A joined batch has up to ``training_batch`` examples. If that is 1, the loss may be written for one example.
+    Examples are then joined only if the loss of each is 0 or undefined whatever the model answers. A short last batch
+    with such a loss, for example one without an event, is joined to the batch before it.
     """
-    wanted = training_batch if training_batch > 1 else EVALUATION_BATCH
-    for shapes, run in itertools.groupby(batches, lambda batch: list_row_shapes(batch, len(batch[1]))):
-        size = 1
+    target_size = training_batch if training_batch > 1 else EVALUATION_BATCH
+    for shapes, similar_batches in itertools.groupby(batches, lambda batch: list_row_shapes(batch, len(batch[1]))):
+        joined_size = 1
         if shapes is not None:
             numbers_per_row = sum(map(math.prod, shapes))
-            size = min(wanted, _JOINED_NUMBERS // max(1, numbers_per_row))
+            joined_size = min(target_size, _MAX_JOINED_NUMBERS // max(1, numbers_per_row))
 
-        if size > 1:
-            yield from _join_rest(_join_rows(run, loss, training_batch, size), loss)
+        if joined_size > 1:
+            yield from _join_rest(_join_rows(similar_batches, loss, training_batch, joined_size), loss)
         else:
-            yield from run
+            yield from similar_batches
 
 
 def _join_rows(batches: Iterable[Answered], loss: Measure, training_batch: int, size: int) -> Iterator[Answered]:
@@ -55,19 +56,22 @@ def _join_rows(batches: Iterable[Answered], loss: Measure, training_batch: int, 
 
 
 def _join_rest(batches: Iterator[Answered], loss: Measure) -> Iterator[Answered]:
-    """Join each shorter batch to the one before it, if the loss says nothing about the shorter one."""
-    held = next(batches)
+    """Join each shorter batch to the one before it, if the loss of the shorter batch ignores the model's outputs."""
+    previous_batch = next(batches)
     for batch in batches:
-        if len(batch[1]) < len(held[1]) and _ignores_outputs(loss, *batch):
-            held = join_batches([held, batch])
+        if len(batch[1]) < len(previous_batch[1]) and _ignores_outputs(loss, *batch):
+            previous_batch = join_batches([previous_batch, batch])
         else:
-            yield held
-            held = batch
-    yield held
+            yield previous_batch
+            previous_batch = batch
+    yield previous_batch
 
 
 def list_row_shapes(value: Any, count: int) -> list[torch.Size] | None:
-    """Return the shape of a row of each tensor, or None unless each has ``count`` rows."""
+    """Return the shape of one row of each tensor in a nested structure of outputs or labels.
+
+    Return None if a tensor does not have ``count`` rows, or if the structure holds something that cannot be joined.
+    """
     if isinstance(value, NestedLabels):
         return [] if value.is_listed else list_row_shapes(value.value, count)
     if isinstance(value, Tensor):
@@ -93,10 +97,13 @@ def list_row_shapes(value: Any, count: int) -> list[torch.Size] | None:
 
 def _ignores_outputs(loss: Measure, outputs: Any, labels: Labels) -> bool:
     """Return whether the loss of a batch is 0 or undefined, whatever the model answers."""
-    own = loss(outputs, labels)
-    if abs(own) > _ROUNDING:
+    actual_loss = loss(outputs, labels)
+    if abs(actual_loss) > _ROUNDING:
         return False
 
-    # It may also be 0 because the answer is right. Probabilities stay probabilities.
-    other = combine_tensors([outputs], lambda each: (each[0] + 0.9) / 2 if each[0].is_floating_point() else each[0])
-    return torch.allclose(own, loss(other, labels), rtol=0, atol=_ROUNDING, equal_nan=True)
+    # The loss may also be 0 because the answer is right, so try other outputs. This change keeps probabilities between
+    # 0 and 1.
+    changed_outputs = combine_tensors(
+        [outputs], lambda tensors: (tensors[0] + 0.9) / 2 if tensors[0].is_floating_point() else tensors[0]
+    )
+    return torch.allclose(actual_loss, loss(changed_outputs, labels), rtol=0, atol=_ROUNDING, equal_nan=True)

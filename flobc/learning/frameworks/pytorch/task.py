@@ -210,11 +210,11 @@ class TorchTask:
 
         # What the task knows about its data.
         self._source = DataSource()
-        self._is_described = False
+        self._has_data_source = False
         self._few: Examples | None = None
         self._label_ranges: list[LabelRange] = []
         self._training_dataset: DatasetExamples | None = None
-        self._compared_datasets: set[int] = set()
+        self._checked_dataset_ids: set[int] = set()
         self._used_tokenizer: Any = None
 
         # What it has found out by trying its model.
@@ -223,7 +223,7 @@ class TorchTask:
         self._meaning = OutputMeaning()
         self._stacks = StackTrials()
         self._part_sizes: dict[str, int] = {}
-        self._watched_steps = 0
+        self._num_checked_steps = 0
         self._is_rehearsed = False
 
         self._cache = BatchCache()
@@ -231,7 +231,7 @@ class TorchTask:
 
     def __getstate__(self) -> dict[str, Any]:
         """Return what a worker process needs. It builds its own locks and modules, and makes its own trial steps."""
-        rebuilt = ("_factory", "_local", "_lock", "_frozen", "_traits", "_watched_steps", "_cache", "_comparisons")
+        rebuilt = ("_factory", "_local", "_lock", "_frozen", "_traits", "_num_checked_steps", "_cache", "_comparisons")
         return {name: value for name, value in vars(self).items() if name not in rebuilt}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -258,7 +258,7 @@ class TorchTask:
         """
         with self._lock:
             self._source = source
-            self._is_described = True
+            self._has_data_source = True
             if self._traits is None:
                 self._info = None  # the tensors may have been listed without examples
 
@@ -277,13 +277,18 @@ class TorchTask:
             return self._info
 
     def _describe_model(self) -> ModelInfo:
+        """Build a module and describe its tensors, the files that are exported with it, and its constants.
+
+        If it has tensors without gradient that training may change, a trial step shows which of them do change
+        (``moving``).
+        """
         module = self._factory.build(seed=0)
         validate_loop(module, self.train_model)
 
         moving: frozenset[str] = frozenset()
-        has_candidates = bool(list_candidates(module))
-        if has_candidates or list_marks(module):
-            moving = self._find_moving(required=has_candidates and self._is_described)
+        may_have_moving_tensors = bool(list_candidates(module))
+        if may_have_moving_tensors or list_marks(module):
+            moving = self._find_moving(required=may_have_moving_tensors and self._has_data_source)
         if moving:
             module = self._factory.build(seed=0)  # the trial may have changed shared tensors
 
@@ -309,7 +314,7 @@ class TorchTask:
         module = self._factory.build(seed)
         if find_other_frozen(module, info) is not None:
             logger.info("%s has random frozen tensors, so its first model is the same for all seeds.", self.name)
-            del module  # or the process would hold two bases
+            del module  # or the process would hold two frozen bases
             module = self._factory.build(seed=0)
         return read_vector(module, info)
 
@@ -322,13 +327,13 @@ class TorchTask:
         Raises:
             DataError: The loader fails, or does not return ``Splits``.
         """
-        with recording_tokenizers() as used:
+        with recording_tokenizers() as used_tokenizers:
             splits = call_loader(self.name, self.load_splits, source)
-        self._used_tokenizer = used[0] if used else None
+        self._used_tokenizer = used_tokenizers[0] if used_tokenizers else None
 
         # Remember what the trial step needs. A validator may have no training data.
-        self._remember_few(splits.train)
-        self._remember_few(splits.validation)
+        self._remember_trial_examples(splits.train)
+        self._remember_trial_examples(splits.validation)
         self._label_ranges = list_label_ranges(self._objective, splits)
         self._training_dataset = splits.train if isinstance(splits.train, DatasetExamples) else None
 
@@ -356,14 +361,15 @@ class TorchTask:
         train = partial(loop, vector, examples, settings, seed)
 
         with self._explained(examples):
-            # A model with a memory, or a user's loop, may do in later steps what the trial step has not shown.
-            steps = count_steps(len(examples), settings)
-            if steps <= self._watched_steps or not (self.has_own_loop or self._find_traits(examples).remembers):
+            # A model that keeps state between calls, or a user's loop, may do in later steps what the trial step has
+            # not shown. So a training of theirs is checked if it has more steps than any that was checked before.
+            num_steps = count_steps(len(examples), settings)
+            if num_steps <= self._num_checked_steps or not (self.has_own_loop or self._find_traits(examples).remembers):
                 return train()
 
-            with self._lock:  # alone, so that no other thread draws or changes shared tensors
-                result = self._train_watched(train, vector, examples)
-                self._watched_steps = max(steps, self._watched_steps)
+            with self._lock:  # no other thread may draw random numbers or change shared tensors during the check
+                result = self._train_and_check(train, vector, examples)
+                self._num_checked_steps = max(num_steps, self._num_checked_steps)
                 return result
 
     def _train(
@@ -374,21 +380,22 @@ class TorchTask:
         seed: int,
         only: Sequence[slice] | None = None,
     ) -> TrainResult:
-        """Train with FLoBC's own loop: all weights, or ``only`` those at some coordinates."""
+        """Train with FLoBC's own loop. ``only`` holds the ranges of the vector to train; None means all weights."""
         replica = self._replica(vector, examples, seed)
         traits = self._find_traits(examples)
         source = self._open(examples, replica.flat.device, replica.dtype, seed)
         batches = Batches(source, settings, get_public_seed(seed))
 
-        draws = traits.draws_training or traits.has_dropout
-        # Dropout protects nothing, and public masks let the run's seed repeat the training.
+        draws_random_numbers = traits.draws_training or traits.has_dropout
+        # Dropout masks give no privacy, so they come from the public part of a secret seed. The run's seed is then
+        # enough to repeat the training.
         has_public_masks = traits.has_dropout and isinstance(seed, SecretSeed)
-        masks = seeding_dropout(replica.module, get_public_seed(seed)) if has_public_masks else nullcontext()
+        dropout_seeding = seeding_dropout(replica.module, get_public_seed(seed)) if has_public_masks else nullcontext()
 
         replica.module.train()
-        with replica.seeded(_choose_noise_seed(seed), draws), mixing_seeds(seed), masks:
-            arranged = self._arrange(replica, batches.select(), len(examples) // settings.batch_size)
-            loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
+        with replica.seeded(_choose_noise_seed(seed), draws_random_numbers), mixing_seeds(seed), dropout_seeding:
+            arranged_batches = self._arrange(replica, batches.select(), len(examples) // settings.batch_size)
+            loss = LocalTraining(replica, self._objective, settings, only).run(arranged_batches)
 
         warn_if_no_loss(loss, settings)
         return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
@@ -405,13 +412,17 @@ class TorchTask:
             run_loop(loop, replica, Batches(source, settings, get_public_seed(seed)), settings)
         return TrainResult(replica.read(), len(examples), math.nan)
 
-    def _train_watched(self, train: Callable[[], TrainResult], vector: Vector, examples: Examples) -> TrainResult:
-        """Call ``train``, and check whether its later steps draw random numbers or change a frozen tensor."""
-        before = GeneratorStates.read()
+    def _train_and_check(self, train: Callable[[], TrainResult], vector: Vector, examples: Examples) -> TrainResult:
+        """Return the result of ``train``, and check for behaviour that the trial step has not shown.
+
+        If the training drew from unseeded default generators, note in the traits that the model draws random numbers,
+        and train again. Raise UsageError if a frozen tensor has changed, or if the user's loop has changed no weight.
+        """
+        generators_before = GeneratorStates.read()
         result = train()
 
         traits = self._find_traits(examples)
-        if not (self.has_own_loop or traits.draws_training or GeneratorStates.read().equals(before)):
+        if not (self.has_own_loop or traits.draws_training or GeneratorStates.read().equals(generators_before)):
             # These numbers did not come from the training's seed, so its result could not be repeated.
             self._traits = replace(traits, draws_training=True)
             result = train()
@@ -442,13 +453,13 @@ class TorchTask:
         on_batch: BatchCallback | None = None,
         in_order: bool = False,
     ) -> Evaluation:
-        """Make one pass over the examples.
+        """Score a model in one pass over the examples. Raise DataError if no example has a known label.
 
         Args:
             vector: The model, float32 of shape (D,).
-            examples: What to score it on.
+            examples: The examples to score the model on.
             judged: Whether BatchNorm uses the statistics of the examples, instead of its running ones.
-            on_batch: Gets the outputs and the labels of each batch.
+            on_batch: A function that is called with the outputs and the labels of each batch.
             in_order: Whether the examples must keep their order, even if another one is faster.
         """
         batch_size = self.default_settings.batch_size
@@ -456,9 +467,9 @@ class TorchTask:
             replica = self._replica(vector, examples, EVALUATION_SEED)
             traits = self._find_traits(examples)
             replica.module.eval()
-            for_statistics = judged and normalise_by_examples(replica.module)
+            uses_batch_statistics = judged and normalise_by_examples(replica.module)
 
-            batches: Iterable[Batch] = self._split(examples, replica, for_statistics=for_statistics)
+            batches: Iterable[Batch] = self._split(examples, replica, for_statistics=uses_batch_statistics)
             if not in_order:
                 batches = self._arrange(replica, batches, len(examples) // batch_size)
             if self.inferer is not None:
@@ -534,8 +545,9 @@ class TorchTask:
         """
         accumulator = self._build_accumulator(self.metrics, examples)
         comparison = ConstantComparison(self._objective)
-        # Comparing here saves list_advice its own pass. For masks, sequences and unknown losses, comparing in every
-        # round could cost more than that pass.
+        # ``list_advice`` compares the model with a constant answer. Collecting that comparison here saves it a pass
+        # over the test set. For masks, sequences and unknown losses, comparing in every round could cost more than that
+        # pass.
         compares = self._meaning.is_known
 
         def on_batch(outputs: Any, labels: Labels) -> None:
@@ -551,7 +563,7 @@ class TorchTask:
         return accumulator.compute(evaluation)
 
     def _build_accumulator(self, metrics: Metrics, examples: Examples) -> MetricAccumulator:
-        meaning = self._find_meaning(examples)  # first, because its trial step completes the objective
+        meaning = self._find_meaning(examples)  # call this first: its trial step may replace ``self._objective``
         return MetricAccumulator(self._objective, metrics, has_unclear_flags=meaning.has_unclear_flags)
 
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
@@ -575,7 +587,7 @@ class TorchTask:
         return advice + advise_on_test_set(test)
 
     def _compare_with_constant(self, vector: Vector, test: Examples) -> ConstantComparison:
-        """Return how a model and the constant answer do. The last model that was measured on ``test`` needs no pass."""
+        """Compare a model with the best constant answer on ``test``, or return the cached comparison."""
         comparison = self._comparisons.get(vector, test)
         if comparison is None:
             meaning = self._find_meaning(test)
@@ -597,14 +609,16 @@ class TorchTask:
         if is_replaced(type(self), "evaluate", "predict_outcomes") or self._find_meaning(examples).has_unclear_flags:
             return None
 
-        names = [metric for metric in name_metrics(self.metrics).values() if isinstance(metric, str)]
-        batches: list[Outcomes | None] = []
+        metric_names = [metric for metric in name_metrics(self.metrics).values() if isinstance(metric, str)]
+        batch_outcomes: list[Outcomes | None] = []
 
         def on_batch(outputs: Any, labels: Labels) -> None:
-            batches.append(read_outcomes(self._objective, outputs, labels, is_survival="concordance_index" in names))
+            batch_outcomes.append(
+                read_outcomes(self._objective, outputs, labels, is_survival="concordance_index" in metric_names)
+            )
 
         self._evaluate(vector, examples, on_batch=on_batch, in_order=True)
-        return join_outcomes(batches, len(examples))
+        return join_outcomes(batch_outcomes, len(examples))
 
     def segment(self, vector: Vector, examples: Examples) -> npt.NDArray[np.uint8] | None:
         """Predict the mask of one example.
@@ -621,13 +635,17 @@ class TorchTask:
         if not self._find_meaning(examples).has_clear_masks:
             return None
 
-        first = examples[:1]
-        batch = next(self._open(first, torch.device("cpu"), torch.float32).split(1))
-        answered: list[tuple[Any, Labels]] = []
-        with suppress(DataError):  # the whole test set worked, so this example has no known label, or needs a batch
-            self._evaluate(vector, first, on_batch=lambda outputs, labels: answered.append((outputs, labels)))
+        first_example = examples[:1]
+        batch = next(self._open(first_example, torch.device("cpu"), torch.float32).split(1))
+        outputs_and_labels: list[tuple[Any, Labels]] = []
+        # The whole test set was scored without error. So a DataError only means that this example has no known label,
+        # or that the model needs a larger batch.
+        with suppress(DataError):
+            self._evaluate(
+                vector, first_example, on_batch=lambda outputs, labels: outputs_and_labels.append((outputs, labels))
+            )
 
-        predictions = read_predictions(self._objective, *answered[0]) if answered else None
+        predictions = read_predictions(self._objective, *outputs_and_labels[0]) if outputs_and_labels else None
         if predictions is None or not predictions.is_mask:
             return None
         return build_mask_picture(self._objective, batch.inputs, predictions.to_cpu())
@@ -669,14 +687,15 @@ class TorchTask:
     def _train_stack(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
     ) -> list[TrainResult] | None:
-        """Train several vectors in one pass. Return None if that is impossible or slower."""
+        """Train several vectors in one pass, stacked into one tensor. Return None if that is impossible or slower."""
         if len(vectors) < 2 or not allows_stack(settings) or not all(map(self.prefers_many, shards)):
             return None
         is_linear_sgd = self._stacks.is_perceptron and is_plain_sgd(settings)
         if not is_worth_stacking(self.model_info(), len(vectors), is_linear_sgd=is_linear_sgd):
             return None
 
-        public_seeds = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
+        # A model that can be stacked draws no random numbers, so its seed only decides the order of the batches.
+        public_seeds = [get_public_seed(seed) for seed in seeds]
         return self._get_batched_model().train_many(
             vectors, shards, settings, public_seeds, self._objective.loss, is_linear_sgd=is_linear_sgd
         )
@@ -705,7 +724,11 @@ class TorchTask:
         return evaluations
 
     def _fits_stack(self, examples: Examples, *, training: bool) -> bool:
-        """Return whether the model is small and its output depends only on its vector and one array of examples."""
+        """Return whether several copies of the model may be trained, or else scored, on these examples in one pass.
+
+        That requires a model that is small enough to gain from it, and whose output depends only on its vector and one
+        array of features.
+        """
         if isinstance(examples, DatasetExamples) or not isinstance(examples.features, np.ndarray):
             return False
         if self.inferer is not None or self._objective.feeds_labels or (training and self.has_own_loop):
@@ -718,13 +741,16 @@ class TorchTask:
             return self._find_traits(examples).is_function(training=training)
 
     def _try_stack(self, examples: Examples) -> bool:
-        """Return whether a stack is faster, and computes the same gradients as a single model on one batch."""
-        few = examples[: self.default_settings.batch_size]
-        with self._explained(few):
-            batched = self._get_batched_model()
-            self._stacks.is_perceptron = batched.is_perceptron(few, self._objective.loss)
+        """Return whether training stacked models is faster, and gives a single model's gradients on one batch.
+
+        This also records whether the model is a perceptron, which has a faster way to train.
+        """
+        first_batch = examples[: self.default_settings.batch_size]
+        with self._explained(first_batch):
+            batched_model = self._get_batched_model()
+            self._stacks.is_perceptron = batched_model.is_perceptron(first_batch, self._objective.loss)
             is_faster = self._stacks.is_perceptron or is_small(self.model_info())
-            return is_faster and batched.can_train(self.initial_vector(0), few, self._objective.loss)
+            return is_faster and batched_model.can_train(self.initial_vector(0), first_batch, self._objective.loss)
 
     def require_gradients(self) -> None:
         """Check that the gradient of each example can be computed by itself, as differential privacy requires.
@@ -755,7 +781,7 @@ class TorchTask:
 
     def _build_gradients(self, examples: Examples) -> PerSampleGradients:
         info = self.model_info()
-        traits = self._find_traits(examples)  # its trial step completes the objective
+        traits = self._find_traits(examples)  # its trial step may replace ``self._objective``
         return PerSampleGradients(
             name=self.name,
             info=info,
@@ -815,14 +841,14 @@ class TorchTask:
             UsageError: The model's library cannot load it, or another process builds another model.
         """
         builder = getattr(self.build_model, "func", self.build_model)
-        is_shipped = str(getattr(builder, "__module__", "")).startswith("flobc.learning.tasks.")
+        is_built_in_model = str(getattr(builder, "__module__", "")).startswith("flobc.learning.tasks.")
         # FLoBC's tests cover its own models, but not every pretrained one.
-        if self._is_rehearsed or (is_shipped and not list_model_files(model)):
+        if self._is_rehearsed or (is_built_in_model and not list_model_files(model)):
             return
 
         info = self.model_info()
-        rebuild = None if build_task is None else lambda: build_task()._build_exporter()
-        self._is_rehearsed = self._build_exporter().rehearse(model, info, rebuild)
+        rebuild_exporter = None if build_task is None else lambda: build_task()._build_exporter()
+        self._is_rehearsed = self._build_exporter().rehearse(model, info, rebuild_exporter)
 
     def _build_exporter(self) -> ModelExporter:
         return ModelExporter(
@@ -840,7 +866,10 @@ class TorchTask:
         return find_tokenizer(self.build_model, self.load_splits) if self.tokenizer is None else self.tokenizer
 
     def _replica(self, vector: Vector, examples: Examples, seed: int) -> FlatModule:
-        """Return this thread's module, loaded with ``vector``."""
+        """Return this thread's module, loaded with ``vector``. The first call on each thread and device builds it.
+
+        ``examples`` serve for the trial step, if none was made yet. ``seed`` seeds the generators that the module owns.
+        """
         info = self.model_info()
         info.require_vector(vector)
 
@@ -848,7 +877,8 @@ class TorchTask:
         replicas: dict[torch.device, FlatModule] = self._local.__dict__.setdefault("replicas", {})
         if device not in replicas:
             traits = self._find_traits(examples)
-            with self._lock:  # one at a time, because each has its own copy of frozen tensors at first
+            # Build one module at a time: until ``FlatModule`` shares the frozen tensors, each has its own copy of them.
+            with self._lock:
                 module = self._factory.build(seed=0)
                 frozen = self._frozen.setdefault(device, {})
                 replicas[device] = FlatModule(module, info, traits, frozen)
@@ -867,7 +897,7 @@ class TorchTask:
         return models[device]
 
     def _release_modules(self) -> None:
-        """Free all modules that no call is using, before another base is loaded."""
+        """Free all modules that no call is using, before another frozen base is loaded."""
         with self._lock:
             self._local = threading.local()
             self._frozen = {}
@@ -884,15 +914,19 @@ class TorchTask:
     def _open(
         self, examples: Examples, device: torch.device, dtype: torch.dtype, seed: int | None = None
     ) -> Batch | LazyBatch | DatasetBatches:
-        """Return the source of the batches of a training with this ``seed``, or else of an evaluation."""
+        """Return the object from which batches of these examples are taken.
+
+        ``seed`` is the seed of a training, for a dataset's random transforms; it is None for an evaluation. The first
+        time that a validation or test dataset is opened, this warns if its examples vary between reads.
+        """
         if not isinstance(examples, DatasetExamples):
             return open_batch(examples, device, self.input_shape, dtype)
         if not len(examples):
             raise DataError(f"A part of the dataset of {self.name} is empty; check where it reads its files.")
 
         is_held_out = examples.is_held_out
-        if is_held_out and id(examples.dataset) not in self._compared_datasets:
-            self._compared_datasets.add(id(examples.dataset))
+        if is_held_out and id(examples.dataset) not in self._checked_dataset_ids:
+            self._checked_dataset_ids.add(id(examples.dataset))
             warn_if_varying(self.name, examples)
 
         return DatasetBatches(
@@ -903,7 +937,8 @@ class TorchTask:
             validate=partial(self._validate_labels, "validation or test" if is_held_out else "training"),
             seed=seed,
             window=self.inferer if is_held_out and seed is not None else None,
-            # Labels cannot be checked before the trial step, and those from the cache are not checked again.
+            # Cache only after the trial step: before it, labels cannot be checked, and cached batches are not checked
+            # again.
             cache=self._cache if is_held_out and self._traits is not None else None,
         )
 
@@ -911,16 +946,20 @@ class TorchTask:
         validate_batch_labels(self._objective, self._meaning, part, labels)
 
     def _split(self, examples: Examples, replica: FlatModule, *, for_statistics: bool) -> Iterator[Batch]:
-        """Yield the batches of an evaluation."""
+        """Return the batches of an evaluation. With ``for_statistics``, they suit BatchNorm's batch statistics."""
         source = self._open(examples, replica.flat.device, replica.dtype)
-        size = self.default_settings.micro_batch_size or self.default_settings.batch_size
+        batch_size = self.default_settings.micro_batch_size or self.default_settings.batch_size
         if not isinstance(source, DatasetBatches):
-            return split_for_statistics(source) if for_statistics else split_for_evaluation(source, replica.size, size)
+            return (
+                split_for_statistics(source)
+                if for_statistics
+                else split_for_evaluation(source, replica.size, batch_size)
+            )
 
         if for_statistics:
-            return split_for_statistics(source, size)
+            return split_for_statistics(source, batch_size)
         loader = source.examples.loader
-        return source.split(size if loader is None else loader.batch_size)
+        return source.split(batch_size if loader is None else loader.batch_size)
 
     def _arrange(self, _replica: FlatModule, batches: Iterable[Batch], _per_pass: int) -> Iterable[Batch]:
         """Return the same examples in the form that the model computes fastest. A pass has ``_per_pass`` batches."""
@@ -928,10 +967,10 @@ class TorchTask:
 
     def _explained(self, examples: Examples) -> AbstractContextManager[None]:
         """Context manager around each use of the model: its errors become a DataError that describes the examples."""
-        self._remember_few(examples)  # for a task whose data was loaded elsewhere
+        self._remember_trial_examples(examples)  # for a task whose data was loaded elsewhere
         return explaining_errors(self.name, examples)
 
-    def _remember_few(self, examples: Examples) -> None:
+    def _remember_trial_examples(self, examples: Examples) -> None:
         """Keep the first examples that the task sees, for trial steps."""
         if self._few is None and len(examples):
             self._few = take_few(examples)
@@ -945,7 +984,10 @@ class TorchTask:
         return self._few
 
     def _open_few(self, few: Examples, module: nn.Module) -> Batch:
-        """Return a batch for a trial step. A dataset's examples may be too large for more than a batch of training."""
+        """Return the first batch of the trial examples ``few``, on the module's device and in its dtype.
+
+        A dataset's examples may be large, so the batch then has at most the size of a training batch.
+        """
         size = self.default_settings.batch_size if isinstance(few, DatasetExamples) else len(few)
         size = min(size, self.default_settings.micro_batch_size or size)
         source = self._open(few[:size], find_device(module), find_dtype(module), seed=0)
@@ -967,7 +1009,10 @@ class TorchTask:
         return self._meaning
 
     def _find_moving(self, *, required: bool) -> frozenset[str]:
-        """Return the tensors without gradient that a trial step changes. Unless ``required``, that step may fail."""
+        """Return the names of the tensors without gradient that a trial step changes.
+
+        If that step fails with a DataError, raise it if ``required``, and otherwise return no names.
+        """
         try:
             if self._traits is None:
                 few = self._load_few()
@@ -987,7 +1032,8 @@ class TorchTask:
         self._factory.stop_sharing(traits.moving)
         validate_no_set_up(self.name, traits)
 
-        # Only the training data needs this sample, because the first evaluations read all of the other parts.
+        # Check the labels in a sample of the training data. The validation and test data need no sample, because the
+        # first evaluations read and check all of their labels.
         if self._training_dataset and self._meaning.is_known:
             validate = partial(self._validate_labels, "training")
             source = DatasetBatches(self._training_dataset, torch.device("cpu"), None, torch.float32, validate)
@@ -995,10 +1041,15 @@ class TorchTask:
         return traits
 
     def _compute_trial_loss(self, few: Examples, module: nn.Module) -> Tensor:
+        """Return the module's loss on the trial examples ``few``, and learn from its outputs.
+
+        This records what the outputs mean, checks the labels against that, and in evaluation mode notes how the loss
+        reduces a batch.
+        """
         batch = self._open_few(few, module)
         outputs = batch.feed(module, self._objective.feeds_labels)
 
-        # Before the loss, whose own errors would not name the cause.
+        # Check the outputs before computing the loss, because the errors of a loss function would not name the cause.
         meaning = read_meaning(self._objective, module, batch, outputs, self._label_ranges)
         if meaning.is_known:
             self._meaning = meaning

@@ -46,13 +46,17 @@ class Optimizer(ABC):
         self._rows = [(parameter, gradient, *self._build_state(parameter)) for parameter, gradient in pairs]
 
     def step(self, unused: Collection[Tensor] = ()) -> None:
-        """Take one step. Like torch, skip weights without a gradient: ``unused`` are their views of the gradients."""
+        """Take one step. Like torch, skip the weights that got no gradient.
+
+        ``unused`` holds the views of the flat gradient that belong to those weights. Rows are split at the ends of
+        these views, so that the remaining parts can be updated alone.
+        """
         rows = self._rows
-        skipped = {_locate(each) for each in unused}
-        if skipped:
-            cuts = sorted({end for place in skipped for end in place})
+        skipped_ranges = {_locate(view) for view in unused}
+        if skipped_ranges:
+            cuts = sorted({end for skipped_range in skipped_ranges for end in skipped_range})
             self._rows = [part for row in self._rows for part in _split_row(row, cuts)]
-            rows = [row for row in self._rows if _locate(row[1]) not in skipped]
+            rows = [row for row in self._rows if _locate(row[1]) not in skipped_ranges]
 
         if rows:
             self._update(rows)
@@ -73,12 +77,12 @@ def _locate(view: Tensor) -> tuple[int, int]:
 def _split_row(row: Row, cuts: list[int]) -> Iterable[Row]:
     """Divide a row at these places of the flat gradient. From then on, each part counts its own steps."""
     start, stop = _locate(row[1])
-    inner = [cut - start for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, stop)]]
-    if not inner:
+    inner_cuts = [cut - start for cut in cuts[bisect_right(cuts, start) : bisect_left(cuts, stop)]]
+    if not inner_cuts:
         return [row]
 
     parts = []
-    for first, end in pairwise([0, *inner, stop - start]):
+    for first, end in pairwise([0, *inner_cuts, stop - start]):
         # Only the counter of steps has no dimension.
         parts.append(tuple(tensor[first:end] if tensor.dim() else tensor.clone() for tensor in row))
     return parts
@@ -168,36 +172,38 @@ class LocalTraining:
         mu = settings.proximal_mu
         self._weights = replica.trained if only is None else [replica.flat[place] for place in only]
         self._gradients = replica.gradients if only is None else [replica.gradient[place] for place in only]
-        self._anchors = [parameter.clone() for parameter in self._weights] if mu else []
+        self._initial_weights = [parameter.clone() for parameter in self._weights] if mu else []
         self._optimizer = build_optimizer(self._weights, self._gradients, settings)
 
-        self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
-        self._seen = 0
+        self._loss_sum = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+        self._num_examples = 0
 
-        # For plain SGD, no gradient is the same as 0. FedProx's term gives every weight a gradient.
+        # Torch's optimizers skip weights that got no gradient, so these weights must be tracked. Plain SGD needs no
+        # tracking, because a gradient of 0 changes nothing. Nor does FedProx, whose term gives every weight a gradient.
         skips_unused = not mu and (settings.optimizer != "sgd" or settings.momentum or settings.weight_decay)
-        self._watched = replica.gradient_views if skips_unused else []
-        self._converted = replica.converted if skips_unused else []
-        self._used: set[Tensor] = set()
+        self._tracked_views = replica.gradient_views if skips_unused else []
+        self._tracked_converted = replica.converted if skips_unused else []
+        self._weights_with_gradient: set[Tensor] = set()
 
     def run(self, batches: Iterable[Batch]) -> float:
         """Take one step for each batch, and return the mean loss of their examples."""
         with ExitStack() as hooks:
-            # The ``grad`` of these is never None, because it is a view of the flat gradient.
-            for weight in (each for each, _ in self._watched if each.requires_grad):
-                hook = weight.register_post_accumulate_grad_hook(self._used.add)  # type: ignore[no-untyped-call]
+            # A hook notes which weights get a gradient. Their ``grad`` cannot show it: as a view of the flat gradient,
+            # it is never None.
+            for weight in (each for each, _ in self._tracked_views if each.requires_grad):
+                hook = weight.register_post_accumulate_grad_hook(self._weights_with_gradient.add)  # type: ignore[no-untyped-call]
                 hooks.enter_context(hook)
 
             for batch in batches:
                 self._step(batch)
-        return self._loss.item() / self._seen
+        return self._loss_sum.item() / self._num_examples
 
     def _step(self, batch: Batch) -> None:
         """Take one optimizer step."""
         replica = self._replica
         settings = self._settings
-        is_split = 0 < settings.micro_batch_size < len(batch)
-        loss = self._accumulate(batch) if is_split else self._differentiate(batch)[0]
+        uses_micro_batches = 0 < settings.micro_batch_size < len(batch)
+        loss = self._accumulate(batch) if uses_micro_batches else self._differentiate(batch)[0]
 
         with torch.no_grad():
             if settings.clip_norm:
@@ -205,17 +211,27 @@ class LocalTraining:
             if settings.proximal_mu:
                 self._add_proximal_gradient()
 
-            unused = [gradient for weight, gradient in self._watched if weight not in self._used]
-            unused += [item.gradient for item in self._converted if item.tensor not in self._used]
-            self._optimizer.step(unused)
-            self._used.clear()
-            self._loss += loss.double() * len(batch)
+            unused_gradients = [
+                gradient for weight, gradient in self._tracked_views if weight not in self._weights_with_gradient
+            ]
+            unused_gradients += [
+                converted.gradient
+                for converted in self._tracked_converted
+                if converted.tensor not in self._weights_with_gradient
+            ]
+            self._optimizer.step(unused_gradients)
+            self._weights_with_gradient.clear()
+            self._loss_sum += loss.double() * len(batch)
 
         replica.round_weights()
-        self._seen += len(batch)
+        self._num_examples += len(batch)
 
     def _differentiate(self, batch: Batch, *, is_part: bool = False) -> tuple[Tensor, float]:
-        """Write the gradient to the replica. Return the loss, and its weight if the batch ``is_part`` of a step."""
+        """Compute the gradient of a batch's loss, and write it to the replica.
+
+        Return the loss and the batch's weight. If the batch is a micro-batch (``is_part``), the weight says how much it
+        counts in its step; otherwise it is 1.
+        """
         replica = self._replica
         with replica.drawing():  # keep this block short, because other trainings that draw random numbers wait for it
             with self._autocast():
@@ -228,28 +244,33 @@ class LocalTraining:
 
         with torch.no_grad():
             replica.collect()
-        self._used.update(item.tensor for item in self._converted if item.tensor.grad is not None)
+        self._weights_with_gradient.update(
+            item.tensor for item in self._tracked_converted if item.tensor.grad is not None
+        )
 
         weight = weigh_batch(self._objective, outputs, batch.labels)[0] if is_part else 1
         return loss.detach(), weight
 
     def _accumulate(self, batch: Batch) -> Tensor:
-        """Compute a batch's gradient and loss in parts. Each counts by its labels, so a long answer counts more."""
-        gradient = torch.zeros_like(self._replica.gradient)
-        total = torch.zeros_like(self._loss)
-        weights = 0.0
-        for part in _split_batch(batch, self._settings.micro_batch_size):
-            loss, weight = self._differentiate(part, is_part=True)
-            if weight:
-                gradient.add_(self._replica.gradient, alpha=weight)
-                total += loss.double() * weight
-                weights += weight
+        """Compute a batch's gradient in micro-batches, write it to the replica, and return the batch's loss.
 
-        given = get_given(self._objective)
-        is_sum = given.is_sum or given.options.get("reduction") == "sum"
-        divisor = 1 if is_sum or not weights else weights
-        torch.div(gradient, divisor, out=self._replica.gradient)
-        return total / divisor
+        Each micro-batch is weighted by its number of labels, so a long answer counts more than a short one.
+        """
+        gradient_sum = torch.zeros_like(self._replica.gradient)
+        loss_sum = torch.zeros_like(self._loss_sum)
+        total_weight = 0.0
+        for micro_batch in _split_batch(batch, self._settings.micro_batch_size):
+            loss, weight = self._differentiate(micro_batch, is_part=True)
+            if weight:
+                gradient_sum.add_(self._replica.gradient, alpha=weight)
+                loss_sum += loss.double() * weight
+                total_weight += weight
+
+        given_loss = get_given(self._objective)
+        is_sum = given_loss.is_sum or given_loss.options.get("reduction") == "sum"
+        divisor = 1 if is_sum or not total_weight else total_weight
+        torch.div(gradient_sum, divisor, out=self._replica.gradient)
+        return loss_sum / divisor
 
     def _autocast(self) -> Any:
         if self._settings.autocast == "none":
@@ -262,9 +283,10 @@ class LocalTraining:
         gradient.mul_((self._settings.clip_norm / (gradient.norm() + 1e-6)).clamp(max=1.0))
 
     def _add_proximal_gradient(self) -> None:
+        """Add the gradient of FedProx's term, which is ``mu * (weights - initial weights)``."""
         mu = self._settings.proximal_mu
-        for parameter, gradient, anchor in zip(self._weights, self._gradients, self._anchors, strict=True):
-            gradient.add_(parameter - anchor, alpha=mu)
+        for parameter, gradient, initial in zip(self._weights, self._gradients, self._initial_weights, strict=True):
+            gradient.add_(parameter - initial, alpha=mu)
 
 
 def _split_batch(batch: Batch, size: int) -> Iterable[Batch]:
@@ -291,29 +313,29 @@ def compute_means(
         objective: The loss, and the meaning of the outputs.
         batches: The examples.
         training_batch: The batch size in training. A loss that may compare examples gets this many at once.
-        on_batch: Also gets the outputs and labels of each batch.
+        on_batch: A function that is called with the outputs and labels of each batch.
 
     Returns:
         The mean loss and the accuracy, which is NaN if the task has none. None if no label is known.
     """
-    answered: Iterable[Answered] = (
+    outputs_and_labels: Iterable[Answered] = (
         (batch.feed(replica.module, objective.feeds_labels), batch.labels) for batch in batches
     )
     if isinstance(objective.loss, GivenLoss) and objective.loss.answers is None:
-        answered = join_single_examples(answered, objective.loss, training_batch)
+        outputs_and_labels = join_single_examples(outputs_and_labels, objective.loss, training_batch)
 
-    loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
-    answers = loss.new_zeros(2)  # correct ones, and all
-    divisor = 0.0
-    for outputs, labels in answered:
+    loss_sum = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+    answer_counts = loss_sum.new_zeros(2)  # the number of correct answers, and of all answers
+    total_weight = 0.0
+    for outputs, labels in outputs_and_labels:
         factor, weight = weigh_batch(objective, outputs, labels)
         if weight:
-            loss += objective.loss(outputs, labels).double() * factor
-            divisor += weight
-        answers += count_correct(objective, outputs, labels).to(answers.device)
+            loss_sum += objective.loss(outputs, labels).double() * factor
+            total_weight += weight
+        answer_counts += count_correct(objective, outputs, labels).to(answer_counts.device)
         if on_batch is not None:
             on_batch(outputs, labels)
 
-    if not divisor:
+    if not total_weight:
         return None
-    return loss.item() / divisor, (answers[0] / answers[1]).item()
+    return loss_sum.item() / total_weight, (answer_counts[0] / answer_counts[1]).item()

@@ -90,44 +90,54 @@ class BatchedModel:
         Returns:
             The M results in the order of ``vectors``, or None if torch cannot compute this model in one pass.
         """
-        shards = [self._plan(own, settings, seed) for own, seed in zip(examples, seeds, strict=True)]
-        order = sorted(range(len(shards)), key=lambda index: _rank(shards[index], settings), reverse=True)
+        shards = [
+            self._build_shard(shard_examples, settings, seed)
+            for shard_examples, seed in zip(examples, seeds, strict=True)
+        ]
+        order = sorted(range(len(shards)), key=lambda index: _get_sort_key(shards[index], settings), reverse=True)
         stack = self.stack([vectors[index] for index in order])
-        ordered = [shards[index] for index in order]
+        ordered_shards = [shards[index] for index in order]
 
         try:
             if is_linear_sgd:
-                losses = self._run_linear_sgd(stack, ordered, loss, settings.learning_rate).tolist()
+                losses = self._run_linear_sgd(stack, ordered_shards, loss, settings.learning_rate).tolist()
             else:
-                losses = BatchedRun(self, loss, stack, settings).run(ordered).tolist()
+                losses = BatchedRun(self, loss, stack, settings).run(ordered_shards).tolist()
         except UNFIT:
             return None
 
-        rows = stack.cpu().numpy()
+        trained_vectors = stack.cpu().numpy()
         results = {}
         for row, index in enumerate(order):
-            results[index] = TrainResult(rows[row].copy(), len(examples[index]), losses[row])
+            results[index] = TrainResult(trained_vectors[row].copy(), len(examples[index]), losses[row])
         return [results[index] for index in range(len(order))]
 
     def _run_linear_sgd(self, stack: Tensor, shards: Sequence[Shard], loss: Loss, rate: float) -> Tensor:
-        """Do the same as ``BatchedRun.run``, without a stack of gradients."""
+        """Train each row of a stack of perceptrons in place with plain SGD, and return the mean losses: (M,).
+
+        The result is that of ``BatchedRun.run``, but no stack of gradients is needed.
+        """
         pool = _Pool(shards)
         weights = self.split(stack)
-        totals = torch.zeros(len(stack), dtype=torch.float64, device=self._device)
+        loss_sums = torch.zeros(len(stack), dtype=torch.float64, device=self._device)
 
         for step in range(len(shards[0].lengths)):
             _, groups = pool.group(step)
             for rows in groups:
-                where = _select(rows, self._device)
-                selected = weights if len(rows) == len(stack) else {name: each[where] for name, each in weights.items()}
+                row_index = _select(rows, self._device)
+                selected_weights = (
+                    weights
+                    if len(rows) == len(stack)
+                    else {name: tensor[row_index] for name, tensor in weights.items()}
+                )
                 features, labels = pool.gather(rows, step)
-                losses = self._linear_sgd.step(selected, features, labels, loss, rate)
+                losses = self._linear_sgd.step(selected_weights, features, labels, loss, rate)
 
-                if not isinstance(where, slice):  # then indexing has copied the weights
-                    for name, copy in selected.items():
-                        weights[name][where] = copy
-                totals[where] += losses.double() * labels.shape[1]
-        return totals / torch.from_numpy(pool.seen).to(totals)
+                if not isinstance(row_index, slice):  # then indexing has copied the weights
+                    for name, trained_copy in selected_weights.items():
+                        weights[name][row_index] = trained_copy
+                loss_sums[row_index] += losses.double() * labels.shape[1]
+        return loss_sums / torch.from_numpy(pool.seen).to(loss_sums)
 
     def is_perceptron(self, examples: Examples, loss: Loss) -> bool:
         """Return whether all weights serve only in linear layers, as ``LinearSgd`` requires."""
@@ -148,13 +158,14 @@ class BatchedModel:
             except UNFIT:
                 return None
 
+        # Divide the summed loss by its divisor, and the number of correct answers by the number of all answers.
         means = sums[:, ::2] / sums[:, 1::2]
         return [Evaluation(loss, accuracy, len(examples)) for loss, accuracy in means.tolist()]
 
     def _load(self, examples: Examples) -> Batch:
         return load_batch(examples, self._device, self._input_shape)
 
-    def _plan(self, examples: Examples, settings: TrainSettings, seed: int) -> Shard:
+    def _build_shard(self, examples: Examples, settings: TrainSettings, seed: int) -> Shard:
         passes = list(iterate_orders(len(examples), settings, build_generator(seed)))
         lengths = [length for _, lengths in passes for length in lengths]
         return Shard(*_unpack(self._load(examples)), [order for order, _ in passes], lengths)
@@ -180,15 +191,20 @@ class BatchedModel:
         outputs = vmap(lambda weights: functional_call(self._module, weights, (features,)))(self.split(stack))
 
         if objective.evaluate_stack is not None and fits_stack(outputs, labels):
-            losses, right = objective.evaluate_stack(outputs.transpose(1, 2).contiguous(), labels)
-            answers = torch.stack([right, torch.ones_like(right)], dim=1) * len(labels)
+            losses, accuracies = objective.evaluate_stack(outputs.transpose(1, 2).contiguous(), labels)
+            answer_counts = torch.stack([accuracies, torch.ones_like(accuracies)], dim=1) * len(labels)
         else:
-            score = vmap(lambda each: (objective.loss(each, labels), count_correct(objective, each, labels)))
-            losses, answers = score(outputs)
+            score = vmap(
+                lambda model_outputs: (
+                    objective.loss(model_outputs, labels),
+                    count_correct(objective, model_outputs, labels),
+                )
+            )
+            losses, answer_counts = score(outputs)
 
         factor, weight = weigh_batch(objective, outputs, labels)
-        total = losses.double() * factor if weight else answers.new_zeros(len(stack))
-        return torch.column_stack([total, torch.full_like(total, weight), answers])
+        loss_sums = losses.double() * factor if weight else answer_counts.new_zeros(len(stack))
+        return torch.column_stack([loss_sums, torch.full_like(loss_sums, weight), answer_counts])
 
     def compute_gradients(
         self, weights: Mapping[str, Tensor], features: Tensor, labels: Tensor, loss: Loss, tensors: Mapping[str, Tensor]
@@ -207,7 +223,9 @@ class BatchedModel:
         """
         self._module.train()
         weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
-        outputs = vmap(lambda own, batch: functional_call(self._module, own, (batch,)))(weights, features)
+        outputs = vmap(lambda model_weights, batch: functional_call(self._module, model_weights, (batch,)))(
+            weights, features
+        )
         losses = compute_stack_losses(loss, outputs, labels)
         gradients = torch.autograd.grad(losses.sum(), list(weights.values()), materialize_grads=True)
         for name, gradient in zip(weights, gradients, strict=True):
@@ -228,26 +246,27 @@ class BatchedModel:
         gradients = torch.zeros_like(stack)
         try:
             losses = self.compute_gradients(
-                self.split(stack), _twice(features), _twice(labels), loss, self.split(gradients)
+                self.split(stack), _repeat_twice(features), _repeat_twice(labels), loss, self.split(gradients)
             )
         except UNFIT:
             return False
 
-        # With the module's own parameters, because a stack knows nothing of hooks on them or of other references.
+        # Compute the reference with the module's own parameters. A stack ignores hooks on them and other references to
+        # them, which this comparison must reveal.
         state = self._module.state_dict(keep_vars=True)
         weights = {name: state[name] for name in self.split(stack)}
         with torch.no_grad():
             for name, view in self.split(stack).items():
                 weights[name].copy_(view[0])
         self._module.zero_grad()
-        alone = loss(self._module(features), labels)
-        alone.backward()  # type: ignore[no-untyped-call]
+        reference_loss = loss(self._module(features), labels)
+        reference_loss.backward()  # type: ignore[no-untyped-call]
 
-        wanted = [each.grad.to_dense() for each in weights.values() if each.grad is not None]
-        if len(wanted) < len(weights):  # a stack would apply weight decay to the unused ones
+        reference_gradients = [each.grad.to_dense() for each in weights.values() if each.grad is not None]
+        if len(reference_gradients) < len(weights):  # a stack would apply weight decay to the unused ones
             return False
-        gradient = torch.cat([each.reshape(-1) for each in wanted])
-        return _is_close(losses, alone.detach().expand(2)) and _is_close(gradients, gradient.expand(2, -1))
+        gradient = torch.cat([each.reshape(-1) for each in reference_gradients])
+        return _is_close(losses, reference_loss.detach().expand(2)) and _is_close(gradients, gradient.expand(2, -1))
 
 
 def _is_close(stacked: Tensor, alone: Tensor) -> bool:
@@ -267,7 +286,7 @@ def _select(rows: Rows, device: torch.device) -> slice | Tensor:
     return slice(first, stop) if stop - first == len(rows) else torch.from_numpy(rows).to(device)
 
 
-def _twice(batch: Tensor) -> Tensor:
+def _repeat_twice(batch: Tensor) -> Tensor:
     return batch.expand(2, *batch.shape)
 
 
@@ -286,7 +305,7 @@ class BatchedRun:
         self._gradient = torch.zeros_like(stack)
         self._weights = model.split(self._stack)
         self._gradients = model.split(self._gradient)
-        self._anchors = stack.clone() if settings.proximal_mu else None
+        self._initial_stack = stack.clone() if settings.proximal_mu else None
         self._losses = torch.zeros(len(stack), dtype=torch.float64, device=stack.device)
 
     def run(self, shards: Sequence[Shard]) -> Tensor:
@@ -294,20 +313,21 @@ class BatchedRun:
         optimizers = list(self._build_optimizers(shards))
         pool = _Pool(shards)
         for step in range(len(shards[0].lengths)):
-            left, groups = pool.group(step)
+            num_training, groups = pool.group(step)
             for rows in groups:
-                self._add_gradients(rows, *pool.gather(rows, step))
+                self._write_gradients(rows, *pool.gather(rows, step))
 
             with torch.no_grad():
-                if self._anchors is not None:
-                    difference = self._stack[:left] - self._anchors[:left]
-                    self._gradient[:left].add_(difference, alpha=self._settings.proximal_mu)
-                for steps, optimizer in optimizers:
-                    if steps > step:
+                if self._initial_stack is not None:
+                    difference = self._stack[:num_training] - self._initial_stack[:num_training]
+                    self._gradient[:num_training].add_(difference, alpha=self._settings.proximal_mu)
+                for num_steps, optimizer in optimizers:
+                    if num_steps > step:
                         optimizer.step()
         return self._losses / torch.from_numpy(pool.seen).to(self._losses)
 
     def _build_optimizers(self, shards: Sequence[Shard]) -> Iterator[tuple[int, Optimizer]]:
+        """Yield a number of steps and an optimizer for each run of neighbouring rows with that number of steps."""
         row = 0
         for steps, group in groupby(len(shard.lengths) for shard in shards):
             stop = row + len(list(group))
@@ -316,30 +336,33 @@ class BatchedRun:
             yield steps, build_optimizer([values], [gradients], self._settings)
             row = stop
 
-    def _add_gradients(self, rows: Rows, features: Tensor, labels: Tensor) -> None:
-        where = _select(rows, self._stack.device)
-        is_view = isinstance(where, slice)
-        weights = {name: tensor[where] for name, tensor in self._weights.items()}
+    def _write_gradients(self, rows: Rows, features: Tensor, labels: Tensor) -> None:
+        """Compute the gradients of the models in ``rows`` on their batches, store them, and add up their losses."""
+        row_index = _select(rows, self._stack.device)
+        is_view = isinstance(row_index, slice)
+        weights = {name: tensor[row_index] for name, tensor in self._weights.items()}
         if is_view:
-            gradients = {name: tensor[where] for name, tensor in self._gradients.items()}
+            gradients = {name: tensor[row_index] for name, tensor in self._gradients.items()}
         else:
             gradients = {name: torch.empty_like(tensor) for name, tensor in weights.items()}
 
         losses = self._model.compute_gradients(weights, features, labels, self._loss_function, gradients)
         if not is_view:
             for name, tensor in gradients.items():
-                self._gradients[name][where] = tensor
-        self._losses[where] += losses.double() * labels.shape[1]
+                self._gradients[name][row_index] = tensor
+        self._losses[row_index] += losses.double() * labels.shape[1]
 
 
 class _Pool:
     """The examples of all shards in one tensor, so that one operation selects the batches of many models."""
 
     def __init__(self, shards: Sequence[Shard]) -> None:
-        steps = np.array([len(shard.lengths) for shard in shards])
-        self._lengths = np.zeros((len(shards), steps.max()), dtype=np.int64)  # of each model's batch in each step
-        self._lengths[np.arange(steps.max()) < steps[:, None]] = [n for shard in shards for n in shard.lengths]
-        self._left: list[int] = (np.arange(steps.max())[:, None] < steps).sum(1).tolist()  # models in each step
+        num_steps = np.array([len(shard.lengths) for shard in shards])
+        self._lengths = np.zeros((len(shards), num_steps.max()), dtype=np.int64)  # of each model's batch in each step
+        self._lengths[np.arange(num_steps.max()) < num_steps[:, None]] = [n for shard in shards for n in shard.lengths]
+        self._num_training: list[int] = (
+            (np.arange(num_steps.max())[:, None] < num_steps).sum(1).tolist()
+        )  # models in each step
 
         self.seen = self._lengths.sum(1)
         """Number of examples that each model is trained on, repetitions included."""
@@ -347,22 +370,22 @@ class _Pool:
         self._starts = (self.seen.cumsum() - self.seen)[:, None] + self._lengths.cumsum(1) - self._lengths
 
         # If a shard is not used completely, copy only the examples that are.
-        parts = [
-            _take_used(shard) if seen < len(shard.labels) else shard
-            for shard, seen in zip(shards, self.seen.tolist(), strict=True)
+        used_shards = [
+            _take_used(shard) if num_seen < len(shard.labels) else shard
+            for shard, num_seen in zip(shards, self.seen.tolist(), strict=True)
         ]
-        self._features = torch.cat([part.features for part in parts])
-        self._labels = torch.cat([part.labels for part in parts])
+        self._features = torch.cat([used_shard.features for used_shard in used_shards])
+        self._labels = torch.cat([used_shard.labels for used_shard in used_shards])
 
-        counts = np.array([len(part.labels) for part in parts])
-        order = torch.cat([order for part in parts for order in part.orders]).numpy()
-        self._order = order + (counts.cumsum() - counts).repeat(self.seen)
+        shard_sizes = np.array([len(used_shard.labels) for used_shard in used_shards])
+        order = torch.cat([order for used_shard in used_shards for order in used_shard.orders]).numpy()
+        self._order = order + (shard_sizes.cumsum() - shard_sizes).repeat(self.seen)
 
     def group(self, step: int) -> tuple[int, list[Rows]]:
         """Return how many models are still training, and their rows, grouped by the length of the next batch."""
-        left = self._left[step]
-        lengths = self._lengths[:left, step]
-        return left, [np.flatnonzero(lengths == length) for length in set(lengths.tolist())]
+        num_training = self._num_training[step]
+        lengths = self._lengths[:num_training, step]
+        return num_training, [np.flatnonzero(lengths == length) for length in set(lengths.tolist())]
 
     def gather(self, rows: Rows, step: int) -> tuple[Tensor, Tensor]:
         """Return the batches of these rows, which are equally long: features (M, B, ...) and labels (M, B, ...)."""
@@ -376,6 +399,7 @@ class _Pool:
 
 
 def _take_used(shard: Shard) -> Shard:
+    """Return a shard with only the examples that training uses, in the order in which it uses them."""
     order = torch.cat(shard.orders)
     index = order.to(shard.features.device)
     features = shard.features.index_select(0, index)
@@ -383,7 +407,7 @@ def _take_used(shard: Shard) -> Shard:
     return Shard(features, labels, [torch.arange(len(order))], shard.lengths)
 
 
-def _rank(shard: Shard, settings: TrainSettings) -> tuple[int, list[int]]:
+def _get_sort_key(shard: Shard, settings: TrainSettings) -> tuple[int, list[int]]:
     """Return the sort key of a row: the number of steps, then the lengths of its batches.
 
     Rows with equal lengths should be neighbours, because only neighbours share a pass without being copied. With Adam,

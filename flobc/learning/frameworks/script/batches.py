@@ -34,11 +34,12 @@ def count_examples(data: Any, argument: str) -> int:
     if isinstance(data, list) and data and all(hasattr(each, "batch_sampler") for each in data):
         return sum(count_examples(each, argument) for each in data)
 
-    choice = "NUMBER" if argument == "training" else "DATA with a length"
+    suggested_value = "NUMBER" if argument == "training" else "DATA with a length"
     if hasattr(data, "batch_sampler"):
         if data.batch_sampler is None:
             raise UsageError(
-                f"With batch_size=None, an item may be a batch or an example; give flobc.federate {argument}={choice}."
+                f"With batch_size=None, an item may be a batch or an example; "
+                f"give flobc.federate {argument}={suggested_value}."
             )
         data = data.sampler if isinstance(data.sampler, SubsetRandomSampler | list | range) else data.dataset
 
@@ -46,7 +47,7 @@ def count_examples(data: Any, argument: str) -> int:
         return len(data)
     except TypeError:
         raise UsageError(
-            f"FLoBC cannot count the {argument} examples; give flobc.federate {argument}={choice}."
+            f"FLoBC cannot count the {argument} examples; give flobc.federate {argument}={suggested_value}."
         ) from None
 
 

@@ -73,19 +73,19 @@ def common_classes(name: str, *data: Any) -> list[Any]:
         >>> common_classes("animals", ["dog", "cat", "dog"])
         ['cat', 'dog']
     """
-    sources = [getattr(each, "reader", each) for each in data]
-    own = {label for source in sources for label in _list_labels(source)}
+    sources = [getattr(argument, "reader", argument) for argument in data]
+    site_labels = {label for source in sources for label in _list_labels(source)}
 
     path = _find_file()
     classes = read_common(path).classes.get(name)
     if classes is None:
-        classes = _sort(own.union(missing.classes.get(name, ())))
+        classes = _sort(site_labels.union(missing.classes.get(name, ())))
         missing.classes[name] = classes
 
-    unknown = _sort(own.difference(classes))
-    if unknown:
+    unknown_labels = _sort(site_labels.difference(classes))
+    if unknown_labels:
         raise DataError(
-            f"The class {unknown[0]!r} is not among the {name} in {path.name}; add it there for a new chain."
+            f"The class {unknown_labels[0]!r} is not among the {name} in {path.name}; add it there for a new chain."
         )
 
     for source in sources:
@@ -117,20 +117,20 @@ def common_statistics(name: str, values: Any) -> tuple[Any, Any]:
     shape = array.shape[1:]
 
     path = _find_file()
-    found = read_common(path).statistics.get(name) or missing.statistics.get(name)
-    if found is None:
-        found = _summarize(array.reshape(len(array), -1).astype(float))
-        missing.statistics[name] = found
-    if not len(found.mean) == len(found.std) == math.prod(shape):
+    statistics = read_common(path).statistics.get(name) or missing.statistics.get(name)
+    if statistics is None:
+        statistics = _summarize(array.reshape(len(array), -1).astype(float))
+        missing.statistics[name] = statistics
+    if not len(statistics.mean) == len(statistics.std) == math.prod(shape):
         raise DataError(f"{name} has {math.prod(shape)} columns here, but not in {path.name}; use the same columns.")
 
     dtype = array.dtype if array.dtype.kind == "f" else float
-    mean = np.array(found.mean, dtype).reshape(shape)
-    std = np.array([each or 1 for each in found.std], dtype).reshape(shape)
+    mean = np.array(statistics.mean, dtype).reshape(shape)
+    std = np.array([deviation or 1 for deviation in statistics.std], dtype).reshape(shape)
     if not is_tensor:
         return mean, std
-    like = values if values.is_floating_point() else values.float()
-    return like.new_tensor(mean), like.new_tensor(std)
+    float_tensor = values if values.is_floating_point() else values.float()
+    return float_tensor.new_tensor(mean), float_tensor.new_tensor(std)
 
 
 def read_common(path: Path) -> CommonValues:
@@ -172,10 +172,10 @@ def add_pooled(path: Path, sites: Sequence[CommonValues]) -> None:
     for name in sorted({name for site in sites for name in site.statistics}):
         common.statistics[name] = _pool(name, [site.statistics[name] for site in sites if name in site.statistics])
 
-    partial = path.with_suffix(".part")
+    temporary_path = path.with_suffix(".part")
     try:
-        partial.write_text(common.model_dump_json(indent=1, exclude_defaults=True) + "\n", encoding="utf-8")
-        partial.replace(path)
+        temporary_path.write_text(common.model_dump_json(indent=1, exclude_defaults=True) + "\n", encoding="utf-8")
+        temporary_path.replace(path)
     except OSError as error:
         raise UsageError(
             f"{path} cannot be written ({error.strerror}); create it with flobc run, and ship it with the script."
@@ -191,6 +191,7 @@ def _sort(labels: set[Any]) -> list[Any]:
 
 
 def _list_labels(source: Any) -> list[Any]:
+    """Return the classes of an ``ImageFolder``, or else the items of ``source``, which must be texts or integers."""
     if hasattr(source, "class_to_idx") and hasattr(source, "samples"):
         return list(source.class_to_idx)
 
@@ -209,8 +210,10 @@ def _list_labels(source: Any) -> list[Any]:
 def _renumber(folder: Any, classes: Sequence[Any]) -> None:
     """Give the examples of an ``ImageFolder`` the numbers of the common classes."""
     numbers = {label: number for number, label in enumerate(classes)}
-    new = {old: numbers[label] for label, old in folder.class_to_idx.items()}
-    folder.samples[:] = [(file, new[old]) for file, old in folder.samples]  # in place, because imgs is the same list
+    new_by_old = {old: numbers[label] for label, old in folder.class_to_idx.items()}
+    folder.samples[:] = [
+        (file, new_by_old[old]) for file, old in folder.samples
+    ]  # in place, because imgs is the same list
     folder.targets = [number for _, number in folder.samples]
     folder.classes = list(classes)
     folder.class_to_idx = numbers
@@ -224,6 +227,10 @@ def _summarize(columns: Array) -> Statistics:
 
 
 def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
+    """Return the mean and standard deviation of all sites' values together, rounded to reveal little.
+
+    Each site counts by its number of values. Raise DataError if the columns differ, or one has too few values.
+    """
     if len({len(site.count) for site in sites}) > 1:
         raise DataError(f"The sites have different numbers of columns in {name}; use the same columns.")
     counts = np.array([site.count for site in sites])
@@ -236,5 +243,7 @@ def _pool(name: str, sites: Sequence[Statistics]) -> Statistics:
     std = np.sqrt(np.average(variances, axis=0, weights=counts))
     std[std <= np.finfo(np.float32).eps * np.abs(mean)] = 1  # a constant column, apart from rounding
 
-    places = [_DIGITS - 1 - math.floor(math.log10(each)) for each in std]
-    return Statistics(mean=list(map(round, mean.tolist(), places)), std=list(map(round, std.tolist(), places)))
+    decimal_places = [_DIGITS - 1 - math.floor(math.log10(deviation)) for deviation in std]
+    return Statistics(
+        mean=list(map(round, mean.tolist(), decimal_places)), std=list(map(round, std.tolist(), decimal_places))
+    )

@@ -39,11 +39,11 @@ def renew_generators() -> None:
     """Seed the default generators from the operating system, except those that the script has seeded."""
     import torch  # noqa: PLC0415 - a node imports this module, and needs no torch
 
-    is_torch_ours = torch.initial_seed() == SEED
-    is_numpy_ours = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED  # type: ignore[attr-defined]
-    if is_torch_ours:
+    torch_has_common_seed = torch.initial_seed() == SEED
+    numpy_has_common_seed = getattr(np.random.get_bit_generator().seed_seq, "entropy", None) == SEED  # type: ignore[attr-defined]
+    if torch_has_common_seed:
         torch.seed()
-    if is_numpy_ours:
+    if numpy_has_common_seed:
         np.random.set_bit_generator(np.random.MT19937())  # type: ignore[attr-defined]
     if is_python_ours():
         random.seed()
@@ -51,13 +51,14 @@ def renew_generators() -> None:
 
 def is_python_ours() -> bool:
     """Return whether Python's generator still follows from the common seed."""
-    # It does not remember its seed, so look for its state among those that follow from ours.
-    words = random.getstate()[1][:-1]
-    ours = random.Random(SEED)
+    # Python's generator does not remember its seed. So look for its state among the states that follow from the common
+    # seed. The last entry of a state is only the position in it, and is left out.
+    state_words = random.getstate()[1][:-1]
+    reference_generator = random.Random(SEED)
     for _ in range(_SEARCHED_STATES):
-        if ours.getstate()[1][:-1] == words:
+        if reference_generator.getstate()[1][:-1] == state_words:
             return True
-        ours.getrandbits(32 * len(words))
+        reference_generator.getrandbits(32 * len(state_words))
     return False
 
 
@@ -121,8 +122,8 @@ def main() -> None:
 
     # As if Python had started the script: its folder takes the place of this file's.
     script = sys.argv[0]
-    others = [each for each in sys.path if Path(each) != Path(__file__).parent]
-    sys.path[:] = [str(Path(script).parent), *others]
+    other_paths = [path for path in sys.path if Path(path) != Path(__file__).parent]
+    sys.path[:] = [str(Path(script).parent), *other_paths]
 
     if seeding == "common":
         _seed_generators(SEED)

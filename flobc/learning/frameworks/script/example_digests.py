@@ -14,8 +14,8 @@ from flobc.learning.frameworks.pytorch.determinism import EVALUATION_SEED, own_r
 from flobc.learning.task_api.dataset_items import is_dataset, locate_item
 from flobc.learning.task_api.split_overlap import iterate_bytes
 
-_EXAMPLES = 2048
-_BYTES = 1 << 24
+_MAX_EXAMPLES = 2048
+_MAX_BYTES = 1 << 24
 """At most this much of the data is read, which takes about a second. Two random splits differ within a few examples."""
 
 
@@ -27,15 +27,21 @@ def digest_examples(data: Any) -> list[str]:
     if not getattr(data, "num_workers", 0):
         return _digest(data)
 
-    # In a worker too, because a dataset may open a file on first use, which the later workers must not share.
-    one: Any = [0]
+    # The script's loader uses workers, so read in a worker too. A dataset may open a file on first use, which later
+    # workers must not inherit.
+    dummy_dataset: Any = [0]
     reader = DataLoader(
-        one, num_workers=1, collate_fn=lambda _: _digest(data), multiprocessing_context="fork", generator=Generator()
+        dummy_dataset,
+        num_workers=1,
+        collate_fn=lambda _: _digest(data),
+        multiprocessing_context="fork",
+        generator=Generator(),
     )
     return list(next(iter(reader)))
 
 
 def _digest(data: Any) -> list[str]:
+    """Return the digests of the examples, or the indices of their subset if two reads give different digests."""
     digests = _digest_once(data)
     if digests == _digest_once(data):
         return digests
@@ -46,23 +52,30 @@ def _digest(data: Any) -> list[str]:
 
 
 def _digest_once(data: Any) -> list[str]:
+    """Read the examples with seeded generators, and return their digests. Stop at a limit or at the first error."""
     digests = []
-    left_bytes = _BYTES
+    remaining_bytes = _MAX_BYTES
     # A dataset may work only with its own sampler or workers. The script's loop reports any real fault.
     with suppress(Exception), own_randomness(EVALUATION_SEED):
         for contents in _read_examples(data):
             digests.append(hashlib.blake2b(contents, digest_size=8).hexdigest())
-            left_bytes -= len(contents)
-            if left_bytes < 0 or len(digests) == _EXAMPLES:
+            remaining_bytes -= len(contents)
+            if remaining_bytes < 0 or len(digests) == _MAX_EXAMPLES:
                 break
     return digests
 
 
 def _read_examples(data: Any) -> Iterator[bytes]:
+    """Yield bytes that identify each example of a loader, a list of batches, arrays or a dataset.
+
+    Of several arrays, only the largest is read. Any other kind of data yields nothing.
+    """
     if hasattr(data, "dataset") and hasattr(data, "sampler"):
-        chosen = data.sampler.indices if isinstance(data.sampler, SubsetRandomSampler) else data.sampler
+        sampled_indices = data.sampler.indices if isinstance(data.sampler, SubsetRandomSampler) else data.sampler
         is_subset = isinstance(data.sampler, SubsetRandomSampler | list | range)
-        yield from _read_items(data.dataset, sorted(map(int, chosen)) if is_subset else range(len(data.dataset)))
+        yield from _read_items(
+            data.dataset, sorted(map(int, sampled_indices)) if is_subset else range(len(data.dataset))
+        )
     elif isinstance(data, list):
         for batch in data:
             yield from _read_examples(tuple(batch) if isinstance(batch, list) else batch)

@@ -131,11 +131,11 @@ class Exchange:
         self._is_in_loop = False
         self._training = Request(action="train")
         self._rates: list[float] = []  # one for each step of this training
-        self._trained: set[int] = set()  # the ids of the model's parameters
+        self._weight_ids: set[int] = set()  # the ids of the model's parameters
 
         self._optimizers: WeakSet[Any] = WeakSet()  # all that train the model
-        self._counted: list[Any] = []  # those whose steps are the steps of a round
-        self._unchecked: list[Any] = []  # those that may still turn out to keep a copy of the weights
+        self._counted_optimizers: list[Any] = []  # those whose steps are the steps of a round
+        self._unchecked_optimizers: list[Any] = []  # those that may still turn out to keep a copy of the weights
 
     def choose_metric(self, metric: ChainMetric | None) -> None:
         """Note the metric of a call of ``federate``. The last call before the first loop decides."""
@@ -153,19 +153,19 @@ class Exchange:
         if not is_launched():
             raise UsageError(OWN_RANKS)
 
-        is_later = bool(self._trained)
-        trained = _identify_weights(loop.module)
-        if is_later and trained != self._trained:
+        is_later_loop = bool(self._weight_ids)
+        weight_ids = _identify_weights(loop.module)
+        if is_later_loop and weight_ids != self._weight_ids:
             raise UsageError("A second loop trains another model, but a chain has only one; federate only one model.")
 
-        self._trained = trained
+        self._weight_ids = weight_ids
         self._loop = loop
         self._is_in_loop = True
-        self._counted = [unwrap_optimizer(each) for each in loop.optimizers]
-        for optimizer in self._counted:
-            self._adopt(optimizer)
+        self._counted_optimizers = [unwrap_optimizer(each) for each in loop.optimizers]
+        for optimizer in self._counted_optimizers:
+            self._register_optimizer(optimizer)
 
-        if not is_later:
+        if not is_later_loop:
             self._introduce(loop)
 
     def end_loop(self) -> None:
@@ -180,26 +180,26 @@ class Exchange:
         if not self._is_in_loop:
             raise UsageError("The script trains the model again after its loop; call flobc.federate for that loop too.")
 
-    def _adopt(self, optimizer: Any) -> None:
-        if not self._trained.issuperset(map(id, iterate_weights(optimizer))):
+    def _register_optimizer(self, optimizer: Any) -> None:
+        if not self._weight_ids.issuperset(map(id, iterate_weights(optimizer))):
             raise UsageError(
                 "The optimizer trains weights that are not part of the model; give flobc.federate a module with all."
             )
         self._optimizers.add(optimizer)
-        self._unchecked.append(optimizer)
+        self._unchecked_optimizers.append(optimizer)
 
     @ending_on_error()
     def _on_step(self, optimizer: Any, *_: Any) -> None:
         """Notice a step of any torch optimizer, because a script may build a new one at any time."""
-        if self._trained.isdisjoint(map(id, iterate_weights(optimizer))):
+        if self._weight_ids.isdisjoint(map(id, iterate_weights(optimizer))):
             return
         self.require_loop()
         self._optimizers.add(optimizer)
 
         if self._loop.stages is not None and self._loop.stages.note_step(optimizer):
-            if optimizer not in self._counted:
-                self._counted = [optimizer]
-                self._adopt(optimizer)
+            if optimizer not in self._counted_optimizers:
+                self._counted_optimizers = [optimizer]
+                self._register_optimizer(optimizer)
             self.count_step()
 
     def _introduce(self, loop: Loop) -> None:
@@ -234,27 +234,39 @@ class Exchange:
 
     @ending_on_error()
     def count_step(self) -> None:
-        """After a round's last step, hand out the weights, and return with the next ones."""
+        """Count an optimizer step. After a round's last step, send the weights to the node and wait for the next round.
+
+        In that case the call serves the node's requests, and returns only when the module holds the next round's
+        weights.
+        """
         if self._training.action == "finish":
             self._serve(Reply())
         validate_no_load(unwrap(self._loop.module))
 
-        rates = (float(group.get("lr") or 0) for optimizer in self._counted for group in optimizer.param_groups)
+        rates = (
+            float(group.get("lr") or 0) for optimizer in self._counted_optimizers for group in optimizer.param_groups
+        )
         self._rates.append(max(rates, default=self._loop.get_learning_rate()))
         if len(self._rates) < self._training.steps:
             return
 
-        while self._unchecked:
-            validate_no_copy(self._unchecked.pop())
+        while self._unchecked_optimizers:
+            validate_no_copy(self._unchecked_optimizers.pop())
         self._weights.store(self._folder / VECTOR, is_trained=True)
         self._serve(Reply(learning_rate=float(np.mean(self._rates))))
 
     def _digest_shared(self, loop: Loop) -> dict[str, bytes]:
+        """Return the digests of the values that all sites must share, by name, except those in ``loop.varying``.
+
+        These are the class numbers, the tokenizer's vocabulary, the loop's length, buffers, and values outside the
+        state dict.
+        """
         module = unwrap(loop.module)
         classes = read_classes(loop.training_data, loop.validation_data)
         digests = digest_classes(classes or read_classes(getattr(module, "config", None)))
 
-        if hasattr(loop.tokenizer, "get_vocab") and not is_of_transformers(module):  # that has its files compared
+        # For a transformers model, the tokenizer's files are compared instead.
+        if hasattr(loop.tokenizer, "get_vocab") and not is_of_transformers(module):
             digests[VOCABULARY] = digest_text(repr(sorted(loop.tokenizer.get_vocab().items())))
         if loop.length:
             digests[LOOP_LENGTH] = digest_text(str(loop.length))
@@ -263,6 +275,7 @@ class Exchange:
         return {name: digest for name, digest in digests.items() if name not in loop.varying}
 
     def _claim_folder(self) -> None:
+        """Mark the node's folder as used by this process, and raise UsageError if it is taken or cannot be seen."""
         try:
             (self._folder / "claimed").touch(exist_ok=False)
         except FileExistsError:
@@ -276,7 +289,10 @@ class Exchange:
             ) from None
 
     def _serve(self, answer: Description | Reply) -> None:
-        """Send an answer, and serve requests until one of them is a training."""
+        """Send ``answer`` to the node, and then serve its requests to evaluate or save a model.
+
+        Return when the node asks to train or to finish. The module then holds the weights of that request.
+        """
         while True:
             if self._ranks.is_first:
                 answer.send(self._folder)
@@ -294,6 +310,11 @@ class Exchange:
                 answer = self._evaluate() if request.action == "evaluate" else self._save(request)
 
     def _await_request(self) -> Request:
+        """Return the node's next request on all ranks. Only the first rank reads it from the folder.
+
+        While it waits, the first rank shares None at every heartbeat, so that the other ranks never wait long in one
+        collective call.
+        """
         started_s = time.monotonic()
         request = None
         while request is None:
@@ -323,18 +344,21 @@ class Exchange:
             layer.training = is_training
 
     def _evaluate(self) -> Reply:
+        """Run the script's validation on all ranks, and return the weighted means of their metrics."""
         with watching_copies(unwrap(self._loop.module)) as copies:
             validation = self._loop.evaluate()
 
-        own = name_metrics(validation.metrics) if validation.weight else {}
-        by_rank = [(metrics, weight) for metrics, weight in self._ranks.gather((own, validation.weight)) if weight]
-        if not by_rank:
+        rank_metrics = name_metrics(validation.metrics) if validation.weight else {}
+        results_by_rank = [
+            (metrics, weight) for metrics, weight in self._ranks.gather((rank_metrics, validation.weight)) if weight
+        ]
+        if not results_by_rank:
             raise UsageError("The script's validation data has no batch; check the data, and drop_last.")
 
-        weights = [weight for _, weight in by_rank]
+        weights = [weight for _, weight in results_by_rank]
         means = {}
-        for name in by_rank[0][0]:
-            means[name] = float(np.average([metrics[name] for metrics, _ in by_rank], weights=weights))
+        for name in results_by_rank[0][0]:
+            means[name] = float(np.average([metrics[name] for metrics, _ in results_by_rank], weights=weights))
         return Reply(figures=means, examples=min(validation.examples, sum(weights)), has_run_copy=bool(copies))
 
     def _save(self, request: Request) -> Reply:
@@ -361,16 +385,16 @@ def name_metrics(metrics: Mapping[str, Any]) -> dict[str, float]:
         >>> name_metrics({"val_loss": 0.5, "acc": 0.9, "per_class": [1, 2]})
         {'val_loss': 0.5, 'acc': 0.9, 'loss': 0.5, 'accuracy': 0.9}
     """
-    named = {name: float(value) for name, value in metrics.items() if hasattr(value, "real") and not np.ndim(value)}
-    for name, value in list(named.items()):
-        plain = _AFFIX.sub("", name)
-        named.setdefault("accuracy" if _ACCURACY.fullmatch(plain) else plain, value)
+    numbers = {name: float(value) for name, value in metrics.items() if hasattr(value, "real") and not np.ndim(value)}
+    for name, value in list(numbers.items()):
+        plain_name = _AFFIX.sub("", name)
+        numbers.setdefault("accuracy" if _ACCURACY.fullmatch(plain_name) else plain_name, value)
 
-    if "loss" not in named:
+    if "loss" not in numbers:
         raise UsageError(
             f"The script's validation gives {', '.join(metrics) or 'no metric'}, but validators need a loss; report "
             "one as loss or val_loss, of a single data set."
         )
-    if named.get("accuracy", 0) > 1:
-        raise UsageError(f"The script reports the accuracy {named['accuracy']:g}; report a share from 0 to 1.")
-    return named
+    if numbers.get("accuracy", 0) > 1:
+        raise UsageError(f"The script reports the accuracy {numbers['accuracy']:g}; report a share from 0 to 1.")
+    return numbers

@@ -65,7 +65,7 @@ class Export:
                 self._save_keras(directory)
             return
 
-        # Before the other ranks return, because a sharded model needs all of them to compute.
+        # Compute the expected outputs while all ranks are still here, because a sharded model needs all of them.
         inputs = self._choose_inputs()
         expected = observe(nn.Module(), lambda _: self._run(inputs))
         if self._is_sharded or any(weight.element_size() < 4 for weight in self._module.parameters()):
@@ -88,11 +88,11 @@ class Export:
     def _save_keras(self, directory: Path) -> None:
         """Write the model without its optimizer, whose moments come from this site's data."""
         model = self._module.get_model()
-        plain = sys.modules["keras"].models.clone_model(model)
-        if not plain.built:
-            plain.build_from_config(model.get_build_config())
-        plain.set_weights(model.get_weights())
-        plain.save(directory / "model.keras")
+        model_copy = sys.modules["keras"].models.clone_model(model)
+        if not model_copy.built:
+            model_copy.build_from_config(model.get_build_config())
+        model_copy.set_weights(model.get_weights())
+        model_copy.save(directory / "model.keras")
 
     def _run(self, inputs: Mapping[str, Any]) -> Any:
         module = self._module
@@ -105,28 +105,28 @@ class Export:
         if self._module.main_input_name in ("input_ids", "pixel_values"):
             return build_probe_inputs(self._module)
 
-        first: dict[str, Tensor] = {}
+        first_inputs: dict[str, Tensor] = {}
 
         def remember_first(_module: nn.Module, _arguments: Any, inputs: dict[str, Any]) -> None:
-            if not first:
-                first.update(inputs)
+            if not first_inputs:
+                first_inputs.update(inputs)
 
         with self._module.register_forward_pre_hook(remember_first, with_kwargs=True):
             self._evaluate()
-        return first
+        return first_inputs
 
     def _build_empty(self) -> Any:
-        """Return the model without FSDP2, whose modules cannot be copied, and without values."""
+        """Return a new model of the same architecture, without FSDP2 and without values. FSDP2 cannot be copied."""
         module = self._module
-        base = module.get_base_model() if has_adapter(module) else module
-        sharded = sys.modules["torch.distributed.fsdp"].FSDPModule
-        kind = next(each for each in type(base).__mro__ if not issubclass(each, sharded))
+        pretrained_base = module.get_base_model() if has_adapter(module) else module
+        fsdp_class = sys.modules["torch.distributed.fsdp"].FSDPModule
+        model_class = next(parent for parent in type(pretrained_base).__mro__ if not issubclass(parent, fsdp_class))
 
         with torch.device("meta"):
-            empty = kind(copy.deepcopy(base.config))
-        if base.can_generate():
-            empty.generation_config = base.generation_config
+            empty_model = model_class(copy.deepcopy(pretrained_base.config))
+        if pretrained_base.can_generate():
+            empty_model.generation_config = pretrained_base.generation_config
 
         if not has_adapter(module):
-            return empty
-        return sys.modules["peft"].get_peft_model(empty, copy.deepcopy(module.active_peft_config))
+            return empty_model
+        return sys.modules["peft"].get_peft_model(empty_model, copy.deepcopy(module.active_peft_config))

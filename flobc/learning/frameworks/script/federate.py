@@ -84,23 +84,27 @@ def federate(
     return _join(model, metric, {name: value for name, value in arguments.items() if value is not None})
 
 
-def _join(model: Any, metric: ChainMetric | None, given: dict[str, Any]) -> Any:
-    loop = _choose_loop(model)
-    if FOLDER_VARIABLE not in os.environ:  # FLoBC has not started this script
-        return sys.modules["keras"].callbacks.Callback() if loop == "keras_loop" else None
+def _join(model: Any, metric: ChainMetric | None, arguments: dict[str, Any]) -> Any:
+    """Connect the loop of the model's library to the exchange, and return what ``federate`` returns.
 
-    join = import_module(f"{__package__}.{loop}").join
+    ``arguments`` holds the other arguments of ``federate`` that are not None. Outside FLoBC, this connects nothing.
+    """
+    loop_module = _choose_loop(model)
+    if FOLDER_VARIABLE not in os.environ:  # FLoBC has not started this script
+        return sys.modules["keras"].callbacks.Callback() if loop_module == "keras_loop" else None
+
+    join = import_module(f"{__package__}.{loop_module}").join
     exchange = _open_exchange()
     exchange.choose_metric(metric)
-    is_trainer = loop in ("transformers_loop", "lightning_loop")
+    is_trainer = loop_module in ("transformers_loop", "lightning_loop")
     if is_trainer and not exchange.add_trainer(model):  # a second callback would count each step twice
         return None
 
     try:
-        inspect.signature(join).bind(exchange, model, **given)
+        inspect.signature(join).bind(exchange, model, **arguments)
     except TypeError as error:
         raise UsageError(f"flobc.federate for a {type(model).__name__}: {error}; see `flobc docs scripts`.") from None
-    return join(exchange, model, **given)
+    return join(exchange, model, **arguments)
 
 
 def _choose_loop(model: Any) -> str:

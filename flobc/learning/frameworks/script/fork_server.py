@@ -73,7 +73,7 @@ class ForkServer:
         self.close = weakref.finalize(self, _stop, os.getpid(), process, self._connection)
 
     def start(self, arguments: Sequence[str], directory: Path, environment: Mapping[str, str]) -> Fork | None:
-        """Run ``entry`` with this command line. Return None if the server has ended."""
+        """Let the server fork a process that runs ``entry`` with this command line. Return None if it has ended."""
         output, script_output = os.pipe()
         our_end, watcher_end = socket.socketpair()
         with our_end, suppress(OSError, ValueError):
@@ -82,8 +82,8 @@ class ForkServer:
                 socket.send_fds(self._connection, [b"."], [script_output, watcher_end.fileno()])
 
             our_end.sendall(json.dumps([arguments, str(directory), environment]).encode() + b"\n")
-            answers = our_end.makefile()
-            return Fork(int(answers.readline()), answers, output)
+            watcher_replies = our_end.makefile()
+            return Fork(int(watcher_replies.readline()), watcher_replies, output)
 
         os.close(output)
         return None
@@ -106,7 +106,11 @@ def _import_libraries() -> None:
 
 
 def _serve() -> list[int]:
-    """Return a request's descriptors in each fork, and none in the server when it ends."""
+    """Fork once for each request of the node. This function returns in each fork, and at last in the server.
+
+    A fork gets the two file descriptors of its request. The server gets an empty list when the node has closed the
+    connection.
+    """
     signal.signal(signal.SIGCHLD, lambda *_: _reap())
     with socket.socket(fileno=os.dup(0)) as connection:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
@@ -114,8 +118,8 @@ def _serve() -> list[int]:
             _, descriptors, _, _ = socket.recv_fds(connection, bufsize=1, maxfds=2)
             if not descriptors or os.fork() == 0:
                 break
-            for each in descriptors:
-                os.close(each)
+            for descriptor in descriptors:
+                os.close(descriptor)
 
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     return descriptors
@@ -129,14 +133,18 @@ def _reap() -> None:
 
 
 def _become_script(output: int, channel: int) -> None:
-    """Fork once more. The parent is the watcher and ends here, and the child runs the script."""
-    with socket.socket(fileno=channel) as node, node.makefile() as request:
+    """Read the node's command from the socket ``channel``, and fork once more.
+
+    The parent is the watcher: it sends the node the child's process id and later its exit code, and then exits. The
+    child runs the script, and prints to the descriptor ``output``.
+    """
+    with socket.socket(fileno=channel) as node_socket, node_socket.makefile() as request:
         sys.argv, directory, environment = json.loads(request.readline())
-        pid = os.fork()
-        if pid:
+        child_pid = os.fork()
+        if child_pid != 0:
             with suppress(OSError):  # the node was killed
-                node.sendall(b"%d\n" % pid)
-                node.sendall(b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+                node_socket.sendall(b"%d\n" % child_pid)
+                node_socket.sendall(b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(child_pid, 0)[1]))
             os._exit(0)
 
     os.setsid()

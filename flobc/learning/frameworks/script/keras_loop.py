@@ -58,11 +58,11 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         super().__init__()
         self._exchange = exchange
         self._training = training
-        self._examples = _count_training(training)
+        self._num_training_examples = _count_training(training)
         self._validation = validation
-        self._validated = 0
-        self._batches = 0
-        self._first_state: list[Any] | None = None
+        self._num_validation_examples = 0
+        self._num_batches = 0
+        self._initial_moments: list[Any] | None = None
 
     def on_train_begin(self, logs: Any = None) -> None:
         if self.model.steps_per_execution != 1:
@@ -75,7 +75,7 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
             Loop(
                 module=KerasModule(self.model),
                 optimizers=[],
-                examples=self._examples,
+                examples=self._num_training_examples,
                 evaluate=self._evaluate,
                 training_data=self._training,
                 validation_data=self._validation,
@@ -86,7 +86,8 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         )
 
     def on_train_end(self, logs: Any = None) -> None:
-        self._first_state = None  # the next stage may have another optimizer
+        """Note that the loop has ended, and watch for a later ``fit`` that trains without this callback."""
+        self._initial_moments = None  # the next stage may have another optimizer
         self._exchange.end_loop()
 
         self._last_step = (self.model.optimizer, int(self.model.optimizer.iterations))
@@ -102,33 +103,35 @@ class _FederationCallback(keras.callbacks.Callback):  # type: ignore[misc]
         return float(keras.ops.convert_to_numpy(getattr(self.model.optimizer, "learning_rate", 0)))
 
     def on_train_batch_end(self, batch: int, logs: Any = None) -> None:
-        self._batches += 1
+        self._num_batches += 1
         batches_per_step = getattr(self.model.optimizer, "gradient_accumulation_steps", None) or 1
-        if self._batches % batches_per_step == 0:
+        if self._num_batches % batches_per_step == 0:
             self._exchange.count_step()
 
     def _evaluate(self) -> Validation:
         inputs, labels, weights = keras.utils.unpack_x_y_sample_weight(self._validation)
         metrics = self.model.evaluate(inputs, labels, sample_weight=weights, verbose=0, return_dict=True)
         self.model.train()  # fit does this only when an epoch begins
-        self._validated = self._validated or _count_validation(inputs)
-        return Validation(metrics, weight=self._validated, examples=self._validated)
+        self._num_validation_examples = self._num_validation_examples or _count_validation(inputs)
+        return Validation(metrics, weight=self._num_validation_examples, examples=self._num_validation_examples)
 
     def _reset_optimizer(self) -> None:
         # The counter of steps stays, because the schedule follows it.
         moments = [each for each in getattr(self.model.optimizer, "variables", ()) if each.shape]
-        if self._first_state is None:
-            self._first_state = [each.value.detach().nan_to_num(posinf=0, neginf=0) for each in moments]
-        for variable, first in zip(moments, self._first_state, strict=False):
+        if self._initial_moments is None:
+            self._initial_moments = [each.value.detach().nan_to_num(posinf=0, neginf=0) for each in moments]
+        for variable, first in zip(moments, self._initial_moments, strict=False):
             variable.assign(first)
 
 
 def _renew_seeds(model: Any) -> None:
-    """Make the Keras generators unpredictable, if they have drawn their seeds from the common one."""
+    """Give the Keras generators unpredictable seeds, if they have drawn theirs from FLoBC's common seed."""
     if not is_python_ours():
         return
     for variable in list_unseeded(model):
         variable.assign([secrets.randbits(_SEED_BITS), secrets.randbits(_SEED_BITS)])
-    renew_generators()  # first, because afterwards numpy has forgotten whose seed it has
-    with restoring_defaults():  # only this call drops the global generator, which keras.random uses without a seed
+    # This must come first: after ``set_random_seed``, nothing shows any more whether numpy had the common seed.
+    renew_generators()
+    # Only this call resets the global generator, which keras.random uses when it gets no seed.
+    with restoring_defaults():
         keras.utils.set_random_seed(secrets.randbits(_SEED_BITS))

@@ -53,7 +53,9 @@ def list_layers(model: Any) -> list[Any]:
 
 def list_unseeded(model: Any) -> list[Any]:
     """Return the states of a model's generators that got no seed, and so drew one from Python's generator."""
-    held = (value for layer in list_layers(model) for value in vars(layer).values())
-    generators = (each for each in held if isinstance(each, sys.modules["keras"].random.SeedGenerator))
-    chosen = {id(each.state) for each in generators if each.get_config()["seed"] is not None}
-    return [each for each in model.variables if each.name == "seed_generator_state" and id(each) not in chosen]
+    attributes = (value for layer in list_layers(model) for value in vars(layer).values())
+    generators = (each for each in attributes if isinstance(each, sys.modules["keras"].random.SeedGenerator))
+    seeded_state_ids = {id(each.state) for each in generators if each.get_config()["seed"] is not None}
+    return [
+        each for each in model.variables if each.name == "seed_generator_state" and id(each) not in seeded_state_ids
+    ]

@@ -16,26 +16,26 @@ def read_classes(*data: Any) -> dict[str, int]:
         UsageError: They give one class two numbers, or two classes one number.
     """
     numbers: dict[str, int] = {}
-    for found in chain.from_iterable(map(_find_maps, data)):
-        own = {str(label): int(number) for label, number in found.items()}
-        taken = set(numbers.values())
-        for label, number in own.items():
-            fits = numbers[label] == number if label in numbers else number not in taken
-            if not fits:
+    for class_map in chain.from_iterable(map(_find_maps, data)):
+        dataset_numbers = {str(label): int(number) for label, number in class_map.items()}
+        taken_numbers = set(numbers.values())
+        for label, number in dataset_numbers.items():
+            is_consistent = numbers[label] == number if label in numbers else number not in taken_numbers
+            if not is_consistent:
                 raise UsageError(
                     f"The script's datasets number their classes differently, first the class {label!r}; add "
                     'flobc.common_classes("classes", train_set, validation_set).'
                 )
-        numbers |= own
+        numbers |= dataset_numbers
     return numbers
 
 
 def _find_maps(data: Any) -> Iterator[Mapping[Any, Any]]:
     """Yield the maps of torchvision, timm and Hugging Face, also from inside loaders and subsets."""
     for name in ("class_to_idx", "label2id"):
-        found = getattr(data, name, None)
-        if isinstance(found, Mapping):
-            yield found
+        class_map = getattr(data, name, None)
+        if isinstance(class_map, Mapping):
+            yield class_map
             return
 
     features = getattr(data, "features", None)
@@ -43,6 +43,6 @@ def _find_maps(data: Any) -> Iterator[Mapping[Any, Any]]:
         names = getattr(features.get("labels", features.get("label")), "names", ())
         yield {label: number for number, label in enumerate(names)}
 
-    for inner in (getattr(data, "dataset", None), getattr(data, "reader", None), *getattr(data, "datasets", ())):
-        if inner is not None:
-            yield from _find_maps(inner)
+    for inner_data in (getattr(data, "dataset", None), getattr(data, "reader", None), *getattr(data, "datasets", ())):
+        if inner_data is not None:
+            yield from _find_maps(inner_data)

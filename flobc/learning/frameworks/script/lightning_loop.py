@@ -22,8 +22,8 @@ def join(exchange: Exchange, trainer: Any, *, training: Any = None, validation: 
     if trainer.world_size > 1 and not trainer.strategy.cluster_environment.creates_processes_externally:
         raise UsageError(OWN_RANKS)
 
-    is_old = any(kind.__module__.startswith("pytorch_lightning") for kind in type(trainer).__mro__)
-    lightning = import_module("pytorch_lightning" if is_old else "lightning.pytorch")
+    uses_old_package = any(kind.__module__.startswith("pytorch_lightning") for kind in type(trainer).__mro__)
+    lightning = import_module("pytorch_lightning" if uses_old_package else "lightning.pytorch")
     hooks = _Hooks(exchange, lightning.__name__, training, validation)
     trainer.callbacks.append(
         lightning.callbacks.LambdaCallback(
@@ -48,10 +48,14 @@ class _Hooks:
         self._changed: set[tuple[str, bytes]] = set()
 
     def compare(self, _trainer: Any, module: Any) -> None:
-        """Called before and after the sanity check. What it leaves in the module, such as a score, is no constant."""
+        """Record the module's constants before and after the sanity check, and keep those that differ.
+
+        A value that validation changes, such as a best score, is no constant that sites must share.
+        """
         self._changed ^= set(digest_unsaved(module, with_floats=True).items())
 
     def begin(self, trainer: Any, module: Any) -> None:
+        """Begin the exchange when training starts. Raise UsageError if there is no validation data."""
         loader = trainer.val_dataloaders if self._validation is None else self._validation
         if loader is None:
             raise UsageError("Validators need data to score on; give flobc.federate validation=LOADER.")
@@ -81,7 +85,11 @@ class _Hooks:
 
 
 def _validate(lightning: Any, trainer: Any, loader: Any) -> Validation:
-    """Run the module's validation on this rank. A ``Trainer`` cannot validate on request while it fits."""
+    """Run the module's validation on this rank, and return its metrics.
+
+    A ``Trainer`` cannot validate on request while it fits. So a second ``Trainer`` from the package ``lightning``
+    validates a shallow copy of the module, which has the same weights.
+    """
 
     class InPlace(lightning.strategies.SingleDeviceStrategy):  # type: ignore[misc]
         def teardown(self) -> None:
@@ -89,12 +97,12 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> Validation:
 
     device = trainer.strategy.root_device
     environment = import_module(f"{lightning.__name__}.plugins.environments").LightningEnvironment()
-    sizes: list[int] = []
+    batch_sizes: list[int] = []
 
     def count(_trainer: Any, _module: Any, batch: Any, *_: Any) -> None:
-        sizes.append(count_batch(batch) or 1)
+        batch_sizes.append(count_batch(batch) or 1)
 
-    validator = lightning.Trainer(
+    validation_trainer = lightning.Trainer(
         accelerator=device.type,
         devices=1,
         strategy=InPlace(device),
@@ -108,12 +116,14 @@ def _validate(lightning: Any, trainer: Any, loader: Any) -> Validation:
         enable_progress_bar=False,
     )
 
-    data = _without_setup(trainer.datamodule or lightning.LightningDataModule())
-    data.val_dataloader = lambda: loader
-    results = validator.validate(_without_setup(trainer.lightning_module), datamodule=data, verbose=False)
+    data_module = _without_setup(trainer.datamodule or lightning.LightningDataModule())
+    data_module.val_dataloader = lambda: loader
+    results = validation_trainer.validate(
+        _without_setup(trainer.lightning_module), datamodule=data_module, verbose=False
+    )
 
     metrics = {name: value for result in results for name, value in result.items()}
-    return Validation(metrics, weight=sum(sizes), examples=count_validation(loader, sum(sizes)))
+    return Validation(metrics, weight=sum(batch_sizes), examples=count_validation(loader, sum(batch_sizes)))
 
 
 def _without_setup(hooks: Any) -> Any:

@@ -24,25 +24,27 @@ class Stages:
     def __init__(self, first: Any) -> None:
         self._first = first
         self._has_begun = False
-        self._uncounted = 0
-        self._seen: WeakSet[Any] = WeakSet()
+        self._num_uncounted_steps = 0
+        self._other_optimizers: WeakSet[Any] = WeakSet()
         self._taking_turns: WeakSet[Any] = WeakSet()
 
     def note_step(self, optimizer: Any) -> bool:
-        """Return whether this step counts.
+        """Record a step of an optimizer, and return whether it counts as a step of the round.
+
+        Steps count from the first optimizer's first step on, except those of optimizers that take turns with it.
 
         Raises:
             UsageError: So many steps in a row have not counted that the round would never end.
         """
         if optimizer is self._first:
             self._has_begun = True
-            self._taking_turns |= self._seen
+            self._taking_turns |= self._other_optimizers
         else:
-            self._seen.add(optimizer)
+            self._other_optimizers.add(optimizer)
 
         is_counted = self._has_begun and optimizer not in self._taking_turns
-        self._uncounted = 0 if is_counted else self._uncounted + 1
-        if self._uncounted > _MAX_UNCOUNTED:
+        self._num_uncounted_steps = 0 if is_counted else self._num_uncounted_steps + 1
+        if self._num_uncounted_steps > _MAX_UNCOUNTED:
             raise UsageError(
                 f"The script trains with a {type(optimizer).__name__}, while the federated optimizer takes no step; "
                 "call flobc.federate with this one."

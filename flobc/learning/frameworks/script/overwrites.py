@@ -63,7 +63,7 @@ def validate_no_load(module: nn.Module) -> None:
 
 
 def validate_no_copy(optimizer: Any) -> None:
-    """Compare an optimizer's state for its largest weight with that weight.
+    """Check that an optimizer's state holds no copy of the weights. Only its largest weight is compared.
 
     Raises:
         UsageError: The state has a copy of the weight, from which the next step would undo the chain's model.
@@ -75,8 +75,8 @@ def validate_no_copy(optimizer: Any) -> None:
     values = view_as_floats(gather(weight)).float()
 
     for name, state in optimizer.state[weight].items():
-        is_alike = isinstance(state, Tensor) and state.shape == weight.shape and weight.numel() >= _FEWEST_COMPARED
-        if is_alike and (view_as_floats(gather(state)) - values).norm() < _COPY_DISTANCE * values.norm():
+        could_be_copy = isinstance(state, Tensor) and state.shape == weight.shape and weight.numel() >= _FEWEST_COMPARED
+        if could_be_copy and (view_as_floats(gather(state)) - values).norm() < _COPY_DISTANCE * values.norm():
             raise UsageError(
                 f"{type(optimizer).__name__} keeps its own copy of the weights ({name}), which the chain's "
                 "model cannot replace; use another optimizer."

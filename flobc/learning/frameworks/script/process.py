@@ -40,9 +40,9 @@ _HUNG_S = 1800.0
 """The time after which gloo too gives up a collective."""
 _HUNG_FACTOR = 20
 """A script hangs only if it is also silent this many times longer than its slowest answer to such a request took."""
-_NO_LOOP = "it ended before a loop that was given to flobc.federate began"
+_NO_LOOP_CAUSE = "it ended before a loop that was given to flobc.federate began"
 _ERROR = re.compile(r"(?P<rank>\[rank\d+\]: )?(?P<text>[\w.]*(Error|Exception|\.py: error): .+)")
-_OF_LAUNCHER = re.compile(r"ChildFailedError|CalledProcessError|SignalException")
+_LAUNCHER_ERROR = re.compile(r"ChildFailedError|CalledProcessError|SignalException")
 _SIGNAL = re.compile(r"Signal \d+ \((SIG(?!TERM|ABRT)\w+)\) received")
 """How torchrun reports a killed rank. The two other signals are mostly a consequence of that."""
 
@@ -106,12 +106,13 @@ class ScriptProcess:
         server: ForkServer | None = None,
     ) -> None:
         self._name = name
-        self._patience_s = _SILENT_S
+        self._next_warning_s = _SILENT_S
         self._slowest_s: dict[str, float] = {}
         self.delay = ""
         self._output = _Output()
 
-        # The script waits for this lock, and ends when it gets it.
+        # The node holds this lock while it needs the script. A thread of the script waits for the lock, and ends the
+        # script when it gets it. So no script outlives its node.
         self.folder = Path(tempfile.mkdtemp(prefix="flobc-script-"))
         lock = (self.folder / LOCK).open("wb")
         fcntl.lockf(lock, fcntl.LOCK_EX)  # unlike flock, a fork of this process does not inherit it
@@ -182,7 +183,7 @@ class ScriptProcess:
             DataError: It was stopped, or FLoBC has refused what it does.
         """
         started_s = time.monotonic()
-        while (code := self._launcher.poll()) is None:
+        while (exit_code := self._launcher.poll()) is None:
             with suppress(FileNotFoundError):  # another thread has closed this object
                 if (message := receive(kind, self.folder)) is not None:
                     self.delay = ""
@@ -192,26 +193,31 @@ class ScriptProcess:
             if silent_s > limit_s:
                 raise self._end(lambda _: f"FLoBC ended it, because it hung for {limit_s:.0f} s without any output")
             waited_s = time.monotonic() - started_s
-            if waited_s > self._patience_s:
+            if waited_s > self._next_warning_s:
                 self._report_delay(waited_s)
             time.sleep(choose_pause_s(waited_s))
 
-        if code or not self.is_open:
-            raise self._end(lambda lines: find_cause(lines, code))
+        if exit_code != 0 or not self.is_open:
+            raise self._end(lambda lines: find_cause(lines, exit_code))
+        # The script has ended regularly. If the node was waiting for its description, its loop has never begun.
         if kind is not Reply:
-            raise LoopFinishedError(str(self._end(lambda _: _NO_LOOP)))
+            raise LoopFinishedError(str(self._end(lambda _: _NO_LOOP_CAUSE)))
 
         self.delay = ""
         self.close()
         raise LoopFinishedError(f"The loop of {self._name} has no steps left.")
 
     def _report_delay(self, waited_s: float) -> None:
-        self._patience_s *= 2  # so a script that is merely slow soon causes no more warnings
+        self._next_warning_s *= 2  # so a script that is merely slow soon causes no more warnings
         self.delay = f"{self._name} has not answered for more than {waited_s:.0f} s; see its output in the log."
         logger.warning("%s It last said: %s", self.delay, self._output.lines[-1] if self._output.lines else "nothing")
 
     def _end(self, explain: Callable[[Sequence[str]], str]) -> DataError:
-        """End all ranks, and return an error with the cause that ``explain`` finds in their output."""
+        """End all ranks, save their output to a log file, and return the error for the caller to raise.
+
+        ``explain`` finds the cause in the lines of output. The error is a ``ScriptEndedError`` if a new start may help,
+        and a plain DataError if the script was stopped on purpose or FLoBC has refused what it does.
+        """
         self.delay = ""
         if not self.is_open:
             return DataError(f"{self._name} was stopped.")
@@ -223,7 +229,8 @@ class ScriptProcess:
             log.writelines(f"{line}\n" for line in lines)
 
         cause = explain(lines)
-        is_refused = any(f"flobc.errors.UsageError: {cause}" in line for line in lines)  # a new start would hide it
+        # If FLoBC has refused what the script does, starting it again would only hide that error.
+        is_refused = any(f"flobc.errors.UsageError: {cause}" in line for line in lines)
         message = f"{self._name} has stopped ({cause}); its log is {log.name}."
         return DataError(message) if is_refused else ScriptEndedError(message)
 
@@ -237,34 +244,38 @@ def find_cause(lines: Sequence[str], code: int) -> str:
     if code < 0:
         return f"it was killed by {signal.Signals(-code).name}"
     for line in lines:
-        if killed := _SIGNAL.search(line):
-            return f"a rank was killed by {killed[1]}"
+        if signal_match := _SIGNAL.search(line):
+            return f"a rank was killed by {signal_match[1]}"
 
-    matches = (_ERROR.match(line) for line in lines if not _OF_LAUNCHER.search(line))
+    matches = (_ERROR.match(line) for line in lines if not _LAUNCHER_ERROR.search(line))
     errors = [match for match in matches if match]
     if not errors:
         return f"exit status {code}, after: {lines[-1]}" if lines else f"exit status {code}"
 
-    last = [match for match in errors if match["rank"] == errors[0]["rank"]][-1]
-    return re.sub(r"^flobc\.errors\.\w+: ", "", last["text"]).rstrip(".")
+    last_error = [match for match in errors if match["rank"] == errors[0]["rank"]][-1]
+    return re.sub(r"^flobc\.errors\.\w+: ", "", last_error["text"]).rstrip(".")
 
 
 def _choose_directory(folder: Path) -> Path:
-    """Return the working directory. In an image or a study, it is read-only, but scripts write checkpoints there."""
-    here = Path.cwd()
-    if os.access(here, os.W_OK):
-        return here
+    """Return a writable working directory for a script, which may write checkpoints there.
 
-    work = folder / "work"
-    work.mkdir()
-    for path in here.iterdir():
-        (work / path.name).symlink_to(path)
-    return work
+    That is the current directory if possible. In an image or a study it is read-only; the result is then a new
+    directory in ``folder``, with a link to each entry of the current one.
+    """
+    current_directory = Path.cwd()
+    if os.access(current_directory, os.W_OK):
+        return current_directory
+
+    writable_directory = folder / "work"
+    writable_directory.mkdir()
+    for path in current_directory.iterdir():
+        (writable_directory / path.name).symlink_to(path)
+    return writable_directory
 
 
-def _stop(owner: int, launcher: subprocess.Popen[str] | Fork, lock: IO[bytes], folder: Path) -> None:
+def _stop(owner_pid: int, launcher: subprocess.Popen[str] | Fork, lock: IO[bytes], folder: Path) -> None:
     """End the launcher and its ranks, first with SIGTERM and then with SIGKILL, and remove the folder."""
-    if os.getpid() != owner:  # a fork has inherited the finalizer
+    if os.getpid() != owner_pid:  # a fork has inherited the finalizer
         return
 
     ranks = []

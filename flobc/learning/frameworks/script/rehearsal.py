@@ -14,7 +14,7 @@ from flobc.learning.task_api.split_overlap import count_copies
 from flobc.learning.task_api.task import ModelInfo, Vector
 from flobc.protocol.chain_metric import ACCURACY
 
-_FAR = -4.0
+_LARGE_MOVE = -4.0
 """This move changes most signs. A metric that counts right answers may not notice a small one."""
 
 
@@ -35,28 +35,34 @@ def validate_evaluation(
 
     Args:
         name: The script's name, for the message.
-        description: Its first message.
-        first: Its first model, float32 of shape (D,).
-        evaluate: Lets it evaluate a model.
+        description: The script's first message.
+        first: The script's first model, float32 of shape (D,).
+        evaluate: A function that lets the script evaluate a model.
 
     Raises:
         UsageError: The loss, or the chain's metric, stays the same however far the weights move.
     """
-    before = evaluate(first)
-    unmoved = ["loss"]
-    # A metric such as Dice may be 0 for all untrained models, so it is suspect only if a copy takes part.
-    if before.has_run_copy:
-        unmoved.append((description.metric or ACCURACY).name)
+    first_reply = evaluate(first)
+    unchanged_metrics = ["loss"]
+    # A metric such as Dice may be 0 for all untrained models. So an unchanged metric is suspect only if the script has
+    # also run a copy of its model.
+    if first_reply.has_run_copy:
+        unchanged_metrics.append((description.metric or ACCURACY).name)
 
-    for distance in (REHEARSAL_MOVE, _FAR):
-        after = evaluate(move_weights(first, description, distance)).figures
-        unmoved = [each for each in unmoved if each in after and after[each] == before.figures.get(each)]
-        if not unmoved:
+    for distance in (REHEARSAL_MOVE, _LARGE_MOVE):
+        moved_metrics = evaluate(move_weights(first, description, distance)).figures
+        unchanged_metrics = [
+            metric
+            for metric in unchanged_metrics
+            if metric in moved_metrics and moved_metrics[metric] == first_reply.figures.get(metric)
+        ]
+        if not unchanged_metrics:
             return
 
     raise UsageError(
-        f"The {unmoved[0]} that {name} measures does not depend on the chain's weights, so blocks would state that of "
-        "another model; evaluate the model that flobc.federate gets, not its moving average or another copy."
+        f"The {unchanged_metrics[0]} that {name} measures does not depend on the chain's weights, so blocks would "
+        "state that of another model; evaluate the model that flobc.federate gets, not its moving average or another "
+        "copy."
     )
 
 
@@ -66,10 +72,14 @@ def validate_split(name: str, trainer: Description, validator: Description) -> N
     Raises:
         UsageError: The two copies of the script ``name`` have split the data differently.
     """
-    scored = set(chain.from_iterable(validator.held_out))
-    held_out = set(chain.from_iterable(trainer.held_out))
+    validator_examples = set(chain.from_iterable(validator.held_out))
+    trainer_examples = set(chain.from_iterable(trainer.held_out))
     has_more_ranks = len(validator.held_out) > len(trainer.held_out)  # and so has read more examples
-    if not held_out or scored <= held_out or (has_more_ranks and held_out <= scored):
+    if (
+        not trainer_examples
+        or validator_examples <= trainer_examples
+        or (has_more_ranks and trainer_examples <= validator_examples)
+    ):
         return
 
     raise UsageError(
@@ -81,10 +91,10 @@ def validate_split(name: str, trainer: Description, validator: Description) -> N
 
 def describe_overlap(name: str, description: Description) -> str | None:
     """Return a warning if a script validates on its own training examples. On a single graph, masks separate them."""
-    count = count_copies(description.trained, description.held_out[0])
-    if count < 2:
+    num_copies = count_copies(description.trained, description.held_out[0])
+    if num_copies < 2:
         return None
     return (
-        f"At least {count:,} validation examples of {name} are also training examples, so the metrics in blocks are "
-        "too good; keep them out of the training data."
+        f"At least {num_copies:,} validation examples of {name} are also training examples, so the metrics in "
+        "blocks are too good; keep them out of the training data."
     )

@@ -57,7 +57,7 @@ from flobc.protocol.genesis import ModelSpec
 logger = logging.getLogger(__name__)
 
 _ROLES = ("trainer", "validator")
-_STEPS = 20
+_DEFAULT_STEPS = 20
 """Few enough for a short script to last several rounds, and enough that an update is not a plain gradient."""
 _RATE_FACTOR = 1.5
 """Sites whose learning rates differ by more follow other schedules. Epochs of nearly equal length stay below it."""
@@ -116,7 +116,7 @@ class ScriptTask:
         UsageError: The file is missing, or its code does not call ``federate``.
     """
 
-    default_settings = TrainSettings(OWN_OPTIMIZER, steps=_STEPS)
+    default_settings = TrainSettings(OWN_OPTIMIZER, steps=_DEFAULT_STEPS)
     has_own_loop = True
 
     def __init__(self, script: Path, arguments: Sequence[str]) -> None:
@@ -124,7 +124,7 @@ class ScriptTask:
             raise UsageError(f"There is no script {script.absolute()}; check the path.")
         self.name = script.name
         self._script = script.absolute()
-        self._common = self._script.with_suffix(COMMON_SUFFIX)
+        self._common_file = self._script.with_suffix(COMMON_SUFFIX)
         self._arguments = arguments
         self._code = b"\n".join(collect(self._script.parent, [self._script]).read_files().values())
         if not re.search(rb"\bfederate\b", self._code):  # it would train to its end before FLoBC noticed
@@ -138,21 +138,21 @@ class ScriptTask:
         self._needs_ranks = False
 
         # Which nodes this process runs. The script of its own node describes and exports the model.
-        self._count = 1
+        self._num_sites = 1
         self._has_all_nodes = False
         self._is_one_node = False
-        self._own = ("validator", 0)
+        self._own_node_key = ("validator", 0)
         self._nodes: dict[tuple[str, int], _Node] = {}
 
         # What the scripts have shown.
         self._description: Description | None = None
-        self._first: Vector | None = None
-        self._by_parameter: tuple[Description, Vector] | None = None
+        self._first_vector: Vector | None = None
+        self._reproducible_start: tuple[Description, Vector] | None = None
         self._info: ModelInfo | None = None
         self._loop_steps: dict[int, float] = {}  # by shard: the steps after which its loop has ended
 
         self._warn_once = cache(partial(logger.warning, "%s"))
-        self._have_rates_differed = False
+        self._has_warned_of_rates = False
 
     def suggest_settings(self, trainers: int) -> Suggestions:
         """Return few nodes, because each is a process with its own model. Of the training, only ``steps`` applies."""
@@ -174,7 +174,7 @@ class ScriptTask:
         ]
 
         knows_index = "{index}" in f"{self._launcher} {self._arguments}" or b"FLOBC_SCRIPT_INDEX" in self._code
-        if self._count > 1 and not knows_index:
+        if self._num_sites > 1 and not knows_index:
             notes.append(
                 "all trainers read the same data; to give each its own, put {index} into the script's arguments"
             )
@@ -192,9 +192,9 @@ class ScriptTask:
         """Return an example for each trainer and validator. Scripts that ran on other data are stopped."""
         self.stop_processes()
         self._source = source
-        self._count = partitions
+        self._num_sites = partitions
         self._description = None
-        self._by_parameter = None
+        self._reproducible_start = None
         self._info = None
 
         validation = _build_examples("validator", partitions)
@@ -202,7 +202,7 @@ class ScriptTask:
 
     def assign_node(self, role: str, index: int, launcher: str) -> None:
         """Let the script of this node describe the model too, so that the process starts no other."""
-        self._own = (role, index % self._count)
+        self._own_node_key = (role, index % self._num_sites)
         self._is_one_node = True
         self._launcher = launcher
 
@@ -242,27 +242,35 @@ class ScriptTask:
 
         description = self._describe()
         files = description.files
-        if self._common.exists():
-            files += ((self._common.name, hashlib.sha256(read_source(self._common)).digest()),)
+        if self._common_file.exists():
+            files += ((self._common_file.name, hashlib.sha256(read_source(self._common_file)).digest()),)
 
-        # A node compares only the constants that the chain's maker has listed.
-        moving = [] if self._is_one_node else self._find_moving(description)
-        constants = tuple((name, digest) for name, digest in description.shared.items() if name not in moving)
+        # When a chain is created, buffers that training changes are left out of its constants. A single node needs no
+        # such trial step, because it compares only the constants that the chain lists.
+        moving_buffers = [] if self._is_one_node else self._find_moving(description)
+        constants = tuple((name, digest) for name, digest in description.shared.items() if name not in moving_buffers)
         self._info = ModelInfo(description.tensors, description.embeddings, files=files, constants=constants)
         return self._info
 
     def _find_moving(self, description: Description) -> list[str]:
-        """Return the buffers that a step changes, such as a codebook. The chain's values may replace a site's own."""
+        """Return the names of the shared buffers that one training step changes, such as a codebook.
+
+        These are no constants, so the chain's values may replace a site's own.
+        """
         layout = ModelInfo(description.tensors).layout
-        places = {
+        buffer_ranges = {
             tensor.name: slice(start, stop) for tensor, start, stop in layout if tensor.name in description.shared
         }
-        if not places:
+        if not buffer_ranges:
             return []
 
-        first = self._read_first()
-        trained = self._train_reference(self._get_own_node(), first, steps=1)
-        return [name for name, place in places.items() if not np.array_equal(first[place], trained[place])]
+        first_vector = self._read_first_vector()
+        trained_vector = self._train_reference(self._get_own_node(), first_vector, steps=1)
+        return [
+            name
+            for name, buffer_range in buffer_ranges.items()
+            if not np.array_equal(first_vector[buffer_range], trained_vector[buffer_range])
+        ]
 
     def initial_vector(self, seed: int) -> Vector:
         """Return the weights with which the script begins its loop, float32 of shape (D,).
@@ -271,21 +279,26 @@ class ScriptTask:
         """
         self.model_info()  # first, because it may add common values
         if self._has_all_nodes:
-            return self._read_first().copy()
+            return self._read_first_vector().copy()
         return self._seed_by_parameter()[1].copy()
 
-    def _read_first(self) -> Vector:
+    def _read_first_vector(self) -> Vector:
         self._describe()
-        assert self._first is not None
-        return self._first
+        assert self._first_vector is not None
+        return self._first_vector
 
     def _seed_by_parameter(self) -> tuple[Description, Vector]:
-        if self._by_parameter is None:
+        """Return the description and first weights of a script run in which each parameter is seeded separately.
+
+        These weights do not depend on the site's data. The script runs once for this, after all other scripts were
+        stopped.
+        """
+        if self._reproducible_start is None:
             self._stop_scripts()  # a device may have no room for a second model
-            process, description = self._start(_Node(*self._own), "by_parameter")
+            process, description = self._start(_Node(*self._own_node_key), "by_parameter")
             with closing(process):
-                self._by_parameter = description, process.read_vector()
-        return self._by_parameter
+                self._reproducible_start = description, process.read_vector()
+        return self._reproducible_start
 
     def rehearse_export(self, model: ModelSpec, build_task: Callable[[], Any] | None) -> None:
         """Try the export, the validation and the split of the data. Warn of random constants.
@@ -293,49 +306,53 @@ class ScriptTask:
         Raises:
             UsageError: One of the three would give wrong results.
         """
-        first = self._read_first()
+        first_vector = self._read_first_vector()
         with tempfile.TemporaryDirectory() as folder:
-            self.save_folder(move_weights(first, self._describe()), model, Path(folder))
+            self.save_folder(move_weights(first_vector, self._describe()), model, Path(folder))
 
-        validate_evaluation(self.name, self._describe(), first, partial(self._evaluate, self._get_own_node()))
+        validate_evaluation(self.name, self._describe(), first_vector, partial(self._evaluate, self._get_own_node()))
         self._warn_of_random_constants()
         self._compare_roles()
 
     def _warn_of_random_constants(self) -> None:
+        """Warn if values outside the model's state dict differ when the script runs with another seed."""
         constants = self._describe().constants
         if not constants:
             return
 
-        with_other_seed, _ = self._seed_by_parameter()
-        names = _list_differences(constants, with_other_seed.constants)
-        if names:
+        reseeded_description, _ = self._seed_by_parameter()
+        random_names = _list_differences(constants, reseeded_description.constants)
+        if random_names:
             logger.warning(
                 "An export of %s will be incomplete, and sites may compute with different models, because these are "
                 "random: %s. Keep them in the state dict with register_buffer.",
                 self.name,
-                ", ".join(names[:4]),
+                ", ".join(random_names[:4]),
             )
 
     def _compare_roles(self) -> None:
         """Start the trainer and the validator of each site that this process has, and compare their splits."""
         if self._has_all_nodes:
-            nodes = [self._get_node(role, index) for index in range(self._count) for role in _ROLES]
+            nodes = [self._get_node(role, index) for index in range(self._num_sites) for role in _ROLES]
             with ThreadPoolExecutor(available_cores()) as pool:
-                described = list(pool.map(self._describe_node, nodes))
+                descriptions = list(pool.map(self._start_and_describe, nodes))
         else:
             self._stop_scripts()  # a device may have no room for a second model
-            own, index = self._own
+            own_role, index = self._own_node_key
             nodes = [self._get_node(role, index) for role in _ROLES]
-            described = [self._describe() if node.role == own else self._describe_node(node) for node in nodes]
+            descriptions = [
+                self._describe() if node.role == own_role else self._start_and_describe(node) for node in nodes
+            ]
             self._stop_scripts()
 
-        for node, trainer, validator in zip(nodes[::2], described[::2], described[1::2], strict=True):
+        # Both lists alternate between a site's trainer and its validator.
+        for node, trainer, validator in zip(nodes[::2], descriptions[::2], descriptions[1::2], strict=True):
             name = f"{self.name} at site {node.index}"
             validate_split(name, trainer, validator)
             if sentence := describe_overlap(name, trainer):
                 self._warn_once(sentence)
 
-    def _describe_node(self, node: _Node) -> Description:
+    def _start_and_describe(self, node: _Node) -> Description:
         with node.lock:
             self._open(node)
         assert node.description is not None
@@ -348,7 +365,7 @@ class ScriptTask:
             UsageError: The script does not measure the metric that it names.
         """
         metric = self._describe().metric
-        metrics = self._evaluate(self._get_own_node(), self._read_first()).figures
+        metrics = self._evaluate(self._get_own_node(), self._read_first_vector()).figures
         if metric is not None and metric.name not in metrics:
             raise UsageError(f"{self.name} names the metric {metric.name}, but measures only {', '.join(metrics)}.")
         return metric or (ACCURACY if ACCURACY.name in metrics else None)
@@ -378,7 +395,7 @@ class ScriptTask:
             with node.lock:
                 return TrainResult(self._train_reference(node, vector, settings.steps), node.examples, math.nan)
 
-        if not node.newest_round and settings.round > settings.first_round:
+        if node.newest_round == 0 and settings.round > settings.first_round:
             logger.warning(
                 "%s begins in round %d, with a new optimizer and schedule unless it resumes from its own checkpoint.",
                 self._name_node(node),
@@ -387,7 +404,8 @@ class ScriptTask:
 
         node.newest_round = settings.round  # before the lock, so that a call which still waits for it sees this round
         with node.lock:
-            # A round that has ended meanwhile would only use up the script's schedule.
+            # Skip a round that ended while this call waited for the lock. Training for it would only use up steps of
+            # the script's schedule.
             if not node.is_finished and settings.round >= node.newest_round:
                 try:
                     return TrainResult(self._train_round(node, vector, settings.steps), node.examples, math.nan)
@@ -396,42 +414,56 @@ class ScriptTask:
         raise NotFoundError(f"{self._name_node(node)} has no update for round {settings.round}.")
 
     def _train_round(self, node: _Node, vector: Vector, steps: int) -> Vector:
-        number = node.newest_round
-        trained, rate = self._take_steps(node, Request(action="train", steps=steps), vector)
-        node.rate = (number, rate)
-        self._compare_rates(number)
-        if np.isfinite(trained).all():
-            return trained
+        """Let a trainer's script take a round's steps from ``vector``, and return the trained model.
+
+        If the weights are then not finite, the script repeats the round once with a reset optimizer.
+        """
+        round_number = node.newest_round
+        trained_vector, learning_rate = self._take_steps(node, Request(action="train", steps=steps), vector)
+        node.rate = (round_number, learning_rate)
+        self._compare_rates(round_number)
+        if np.isfinite(trained_vector).all():
+            return trained_vector
 
         logger.warning(
             "In round %d, a step of %s gave weights that are not finite (NaN or infinity). It repeats the round with "
             "its next batches and a reset optimizer; check its data for missing values, and its learning rate.",
-            number,
+            round_number,
             self._name_node(node),
         )
         return self._take_steps(node, Request(action="recover", steps=steps), vector)[0]
 
     def _train_reference(self, node: _Node, vector: Vector, steps: int) -> Vector:
-        """Train in a validator's script. It needs only batches, so it starts again when it has none left."""
+        """Let a validator's script take ``steps`` from ``vector``, and return the trained model.
+
+        A validator needs only the script's batches, so a script whose loop has ended is started again. Raise DataError
+        if even a new start cannot take the steps.
+        """
         if node.process is not None and node.steps + steps > self._loop_steps.get(node.index, math.inf):
-            node.process.close()  # before it reaches the code after the loop, which has run at this site
+            # The loop would end during these steps. Restart the script now, so that the code after its loop does not
+            # run a second time at this site.
+            node.process.close()
 
         while not node.is_finished:
             try:
                 return self._take_steps(node, Request(action="reference", steps=steps), vector)[0]
             except LoopFinishedError:
-                node.is_finished = not node.steps  # another start would end in the same way
+                node.is_finished = node.steps == 0  # another start would end in the same way
                 self._loop_steps[node.index] = node.steps
         raise DataError(
             f"{self._name_node(node)} ends before it has taken {steps} steps; let it resume from no checkpoint."
         )
 
     def _take_steps(self, node: _Node, request: Request, vector: Vector) -> tuple[Vector, float]:
-        with self._asking(node, request, vector) as (process, reply):
+        with self._requesting(node, request, vector) as (process, reply):
             node.steps += request.steps
             return process.read_vector(), reply.learning_rate
 
     def _note_finish(self, node: _Node, settings: TrainSettings) -> None:
+        """Mark a trainer whose loop has ended as finished, and warn that it sends no more updates.
+
+        Raise UsageError instead if the loop was too short for even the first round.
+        """
         if node.rate is None and settings.round <= settings.first_round:
             raise UsageError(
                 f"The loop of {self._name_node(node)} ended before the federated optimizer had taken the round's "
@@ -439,7 +471,8 @@ class ScriptTask:
             )
 
         node.is_finished = True
-        self._loop_steps[node.index] = node.steps or math.inf  # without steps, it has resumed at its end
+        # A script that took no steps has resumed from a checkpoint at its end, so the length of its loop is unknown.
+        self._loop_steps[node.index] = node.steps or math.inf
         node.problem = ""
         logger.warning(
             "%s has finished its loop, so it sends no update from round %d on, and its site only validates. If other "
@@ -449,18 +482,20 @@ class ScriptTask:
             SAME_CLOCK,
         )
 
-    def _compare_rates(self, number: int) -> None:
-        """Log the learning rates in the round ``number``, and warn once if the sites' schedules have drifted apart."""
+    def _compare_rates(self, round_number: int) -> None:
+        """Log the learning rates in a round, and warn once if the sites' schedules have drifted apart."""
         rates = {}
         for node in list(self._nodes.values()):
-            if node.rate is not None and node.rate[0] == number:
+            if node.rate is not None and node.rate[0] == round_number:
                 rates[node.index] = node.rate[1]
-        listed = ", ".join(f"{rate:.3g} on shard {index}" for index, rate in sorted(rates.items()))
-        logger.info("learning rate in round %d: %s", number, listed)
+        rate_list = ", ".join(f"{rate:.3g} on shard {index}" for index, rate in sorted(rates.items()))
+        logger.info("learning rate in round %d: %s", round_number, rate_list)
 
-        if max(rates.values()) > _RATE_FACTOR * min(rates.values()) and not self._have_rates_differed:
-            self._have_rates_differed = True
-            logger.warning("The sites' learning rates differ in round %d (%s); %s.", number, listed, SAME_CLOCK)
+        if max(rates.values()) > _RATE_FACTOR * min(rates.values()) and not self._has_warned_of_rates:
+            self._has_warned_of_rates = True
+            logger.warning(
+                "The sites' learning rates differ in round %d (%s); %s.", round_number, rate_list, SAME_CLOCK
+            )
 
     def has_finished(self, shard: Examples) -> bool:
         """Return whether a trainer's script has reached its regular end."""
@@ -491,14 +526,16 @@ class ScriptTask:
 
     def evaluate_with_metric(self, vector: Vector, examples: Examples, name: str) -> tuple[Evaluation, float]:
         """Return the result of ``evaluate``, and the metric ``name``. Sites count by their examples."""
-        # Never in a trainer's script, whose callbacks would notice it.
-        indices = (self._find_node(examples[row : row + 1]).index for row in range(len(examples)))
-        replies = [self._evaluate(self._get_node("validator", index), vector) for index in indices]
+        # Always evaluate in the site's validator script. In a trainer's script, callbacks would notice the evaluation.
+        site_indices = (self._find_node(examples[row : row + 1]).index for row in range(len(examples)))
+        replies = [self._evaluate(self._get_node("validator", index), vector) for index in site_indices]
 
-        counts = [reply.examples for reply in replies]
-        table = [[reply.figures.get(each, math.nan) for each in ("loss", ACCURACY.name, name)] for reply in replies]
-        loss, accuracy, metric = np.average(table, axis=0, weights=counts).tolist()
-        return Evaluation(loss, accuracy, sum(counts)), metric
+        example_counts = [reply.examples for reply in replies]
+        values_by_site = [
+            [reply.figures.get(key, math.nan) for key in ("loss", ACCURACY.name, name)] for reply in replies
+        ]
+        loss, accuracy, metric = np.average(values_by_site, axis=0, weights=example_counts).tolist()
+        return Evaluation(loss, accuracy, sum(example_counts)), metric
 
     def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
         """Return the loss of ``vector``, of shape (D,), and the chain's metric if the script measures it."""
@@ -531,29 +568,35 @@ class ScriptTask:
         Raises:
             UsageError: The script's model has other tensors or files than the chain's.
         """
-        gaps = [_NO_AVERAGE]
+        limitations = [_NO_AVERAGE]
         with self._saving(Request(action="save_folder"), vector, model) as folder:
             shutil.copytree(folder, directory, dirs_exist_ok=True)
             if list(folder.iterdir()) == [folder / MODEL_FILE]:
-                gaps.append(_NO_FORMAT)
+                limitations.append(_NO_FORMAT)
 
         with (directory / "README.md").open("a", encoding="utf-8") as card:  # the model card continues this file
-            print("\n## What this export lacks", *gaps, sep="\n\n", file=card)
-        if self._common.exists():
-            (directory / self._common.name).write_bytes(read_source(self._common))
+            print("\n## What this export lacks", *limitations, sep="\n\n", file=card)
+        if self._common_file.exists():
+            (directory / self._common_file.name).write_bytes(read_source(self._common_file))
 
-        other = find_other_file(directory, model)
-        if other is not None:
-            raise UsageError(describe_other_file(other))
+        differing_file = find_other_file(directory, model)
+        if differing_file is not None:
+            raise UsageError(describe_other_file(differing_file))
 
     @contextmanager
     def _saving(self, request: Request, vector: Vector, model: ModelSpec) -> Iterator[Path]:
-        ours = build_model_spec(self.model_info(), model.chunk_size)
-        name = _find_difference(list_without_constants(ours), list_without_constants(model))
-        if name:
-            raise UsageError(f"The tensor {name} of {self.name} differs from the chain's; use the chain's model.")
+        """Context manager: let the script export ``vector``, yield the folder with the files, and delete it afterwards.
 
-        with self._asking(self._get_own_node(), request, vector) as (process, _):
+        Raise UsageError if the script's tensors differ from those of ``model``.
+        """
+        script_spec = build_model_spec(self.model_info(), model.chunk_size)
+        differing_tensor = _find_difference(list_without_constants(script_spec), list_without_constants(model))
+        if differing_tensor:
+            raise UsageError(
+                f"The tensor {differing_tensor} of {self.name} differs from the chain's; use the chain's model."
+            )
+
+        with self._requesting(self._get_own_node(), request, vector) as (process, _):
             try:
                 yield process.folder / EXPORT
             finally:
@@ -563,42 +606,48 @@ class ScriptTask:
         digest = hashlib.sha256(np.ascontiguousarray(vector).data).digest()
         with node.lock:
             if node.evaluated is None or node.evaluated[0] != digest:  # a run tests what validators have just scored
-                with self._asking(node, Request(action="evaluate"), vector) as (_, reply):
+                with self._requesting(node, Request(action="evaluate"), vector) as (_, reply):
                     node.evaluated = (digest, reply)
             return node.evaluated[1]
 
     def _describe(self) -> Description:
         """Return the first script's description of its model. If it lacks common values, compute these first."""
-        description = self._description or self._describe_node(self._get_own_node())
+        description = self._description or self._start_and_describe(self._get_own_node())
         if description.missing.list_names() and not self._is_one_node:
             self._write_common(description)
-            description = self._describe_node(self._get_own_node())
+            description = self._start_and_describe(self._get_own_node())
         self._require_common(description)
         return description
 
-    def _write_common(self, own: Description) -> None:
-        """Pool the classes and statistics of all sites that this process has. All scripts must then start again."""
+    def _write_common(self, own_description: Description) -> None:
+        """Pool the classes and statistics of this process's sites, and add them to the file of common values.
+
+        ``own_description`` describes the first site's script. All scripts are stopped, because they must start again
+        to read the file.
+        """
         self._stop_scripts()
         self._description = None
 
-        summaries = [own.missing]
-        for index in range(1, self._count):
+        summaries = [own_description.missing]
+        for index in range(1, self._num_sites):
             process, description = self._start(_Node("validator", index), "common")
             process.close()
             summaries.append(description.missing)
 
-        add_pooled(self._common, summaries)
+        add_pooled(self._common_file, summaries)
         logger.warning(
             "%s now has %s, computed from the data here. The file is a part of the script's code and of its exports, "
             "so check it before you share them; delete it to compute it again.",
-            self._common,
-            ", ".join(own.missing.list_names()),
+            self._common_file,
+            ", ".join(own_description.missing.list_names()),
         )
 
     def _require_common(self, description: Description) -> None:
         names = description.missing.list_names()
         if names:
-            raise UsageError(f"{self._common.name} lacks {names[0]}; let {self.name} use the same names at all sites.")
+            raise UsageError(
+                f"{self._common_file.name} lacks {names[0]}; let {self.name} use the same names at all sites."
+            )
 
     def _find_node(self, examples: Examples) -> _Node:
         """Return the node for which an example of :func:`_build_examples` stands."""
@@ -613,7 +662,7 @@ class ScriptTask:
         return self._nodes.setdefault((role, index), _Node(role, index))
 
     def _get_own_node(self) -> _Node:
-        return self._get_node(*self._own)
+        return self._get_node(*self._own_node_key)
 
     def _name_node(self, node: _Node) -> str:
         """Return what messages call a node's script. A task knows only the node's shard, not its name on the chain."""
@@ -621,8 +670,12 @@ class ScriptTask:
         return f"{self.name} on {part} shard {node.index}"
 
     @contextmanager
-    def _asking(self, node: _Node, request: Request, vector: Vector) -> Iterator[tuple[ScriptProcess, Reply]]:
-        """Context manager: yield a script with its reply. No other thread uses the script meanwhile."""
+    def _requesting(self, node: _Node, request: Request, vector: Vector) -> Iterator[tuple[ScriptProcess, Reply]]:
+        """Context manager: send a request to a node's script, and yield the script's process and its reply.
+
+        A script that fails is started again once, and gets the request again. No other thread uses the script until the
+        block ends.
+        """
         ModelInfo(self._describe().tensors).require_vector(vector)
         with node.lock:
             process = self._open(node)
@@ -638,7 +691,11 @@ class ScriptTask:
             yield process, reply
 
     def _open(self, node: _Node) -> ScriptProcess:
-        """Return a node's script, and start it if it does not run. The first script of all defines the model."""
+        """Return the process of a node's script, and start the script if it is not running.
+
+        The first script that this task starts defines the model. Each later one must build the same model, or
+        UsageError is raised.
+        """
         if node.process is not None and node.process.is_open:
             return node.process
         if node not in list(self._nodes.values()):  # this call was waiting when the task was closed
@@ -651,53 +708,62 @@ class ScriptTask:
             self._warn_once(sentence)
 
         if self._description is None:
-            self._first = process.read_vector()
+            self._first_vector = process.read_vector()
             self._description = description
         else:
             try:
-                self._compare(node, description, self._description)
+                self._validate_same_model(node, description, self._description)
             except UsageError:
                 process.close()
                 raise
         node.description = description
         return process
 
-    def _compare(self, node: _Node, description: Description, first: Description) -> None:
-        """Check that a node's script has built the model of the first script."""
+    def _validate_same_model(self, node: _Node, description: Description, first_description: Description) -> None:
+        """Raise UsageError unless a node's script has built the same model as the first script.
+
+        Differences in the loop's length, or in values outside the state dict, only cause a warning.
+        """
         self._require_common(description)
 
-        # A checkpoint may have changed a script's values since its first start, which was compared.
-        agreed = dict(self._info.constants) if self._info and node.description is None else {}
-        if sentence := describe_disagreement(self._name_node(node), description.shared, agreed, is_script=True):
+        # Compare with the chain's constants only at a node's first start. After a restart, the script may have loaded
+        # other values from its checkpoint.
+        agreed_constants = dict(self._info.constants) if self._info and node.description is None else {}
+        if sentence := describe_disagreement(
+            self._name_node(node), description.shared, agreed_constants, is_script=True
+        ):
             raise UsageError(sentence)
-        if sentence := describe_other_clock(self.name, description.shared, agreed):
+        if sentence := describe_other_clock(self.name, description.shared, agreed_constants):
             self._warn_once(sentence)
 
-        tensor = _find_difference(description.tensors, first.tensors)
-        if tensor:
+        differing_tensor = _find_difference(description.tensors, first_description.tensors)
+        if differing_tensor:
             raise UsageError(
-                f"The tensor {tensor} in {self._name_node(node)} has another shape, type or frozen value than in the "
-                "chain's model; build it from the same configuration at all sites, and take what depends on the data "
-                "from flobc.common_classes or common_statistics."
+                f"The tensor {differing_tensor} in {self._name_node(node)} has another shape, type or frozen value "
+                "than in the chain's model; build it from the same configuration at all sites, and take what depends "
+                "on the data from flobc.common_classes or common_statistics."
             )
 
-        files = _list_differences(dict(description.files), dict(first.files))
-        if files:
+        differing_files = _list_differences(dict(description.files), dict(first_description.files))
+        if differing_files:
             raise UsageError(
-                f"The file {files[0]} of {self._name_node(node)} differs from that of the chain's model; use the same "
-                "tokenizer, chat template and adapter configuration for all data."
+                f"The file {differing_files[0]} of {self._name_node(node)} differs from that of the chain's model; "
+                "use the same tokenizer, chat template and adapter configuration for all data."
             )
 
-        constants = _list_differences(description.constants, first.constants)
-        if constants:
+        differing_constants = _list_differences(description.constants, first_description.constants)
+        if differing_constants:
             self._warn_once(
-                f"The copies of {self.name} have different values in {', '.join(constants[:4])}, which no export "
-                "holds. If the outputs depend on them, each site computes another model; take such values from "
+                f"The copies of {self.name} have different values in {', '.join(differing_constants[:4])}, which no "
+                "export holds. If the outputs depend on them, each site computes another model; take such values from "
                 "flobc.common_statistics."
             )
 
     def _start(self, node: _Node, seeding: Seeding) -> tuple[ScriptProcess, Description]:
-        """Launch a node's script, and wait until its loop begins."""
+        """Launch a node's script, wait until its loop begins, and return its process and its description.
+
+        A script that fails because it expects torchrun is launched once more, with the variables of a single rank.
+        """
         process = self._launch(node, seeding)
         node.process = process
         try:
@@ -711,20 +777,22 @@ class ScriptTask:
         return self._start(node, seeding)
 
     def _launch(self, node: _Node, seeding: Seeding) -> ScriptProcess:
+        """Start a process for a node's script, with the placeholders in its arguments filled in. Do not wait for it."""
         placeholders = {
             "data": str((self._source.directory or Path()).absolute()),
             "index": str(node.index),
-            "count": str(self._count),
+            "count": str(self._num_sites),
             "role": node.role,
             "seed": str(self._source.seed % 2**31),  # every library accepts this many bits
         }
         try:
-            launcher = _fill(shlex.split(self._launcher), placeholders)
+            launcher = _fill_placeholders(shlex.split(self._launcher), placeholders)
         except ValueError as error:
             raise UsageError(f"The launcher {self._launcher!r} is not a command ({error}); correct it.") from error
         environment = _build_environment(placeholders, needs_ranks=self._needs_ranks)
 
-        # A service has only one script. On macOS, system libraries do not survive a fork.
+        # A fork server pays off only if this process runs all nodes; a service has a single script. It is limited to
+        # Linux, because the system libraries of macOS do not survive a fork.
         with self._server_lock:
             if self._server is None and self._has_all_nodes and not launcher and sys.platform == "linux":
                 self._server = ForkServer(environment)
@@ -732,7 +800,7 @@ class ScriptTask:
         return ScriptProcess(
             self._name_node(node),
             launcher=launcher or [sys.executable],
-            script=[str(self._script), *_fill(self._arguments, placeholders)],
+            script=[str(self._script), *_fill_placeholders(self._arguments, placeholders)],
             environment=environment,
             seeding=seeding,
             server=self._server,
@@ -745,7 +813,7 @@ def _build_examples(role: str, partitions: int) -> Examples:
     return Examples(np.array([(_ROLES.index(role), index) for index in indices]), np.array(indices))
 
 
-def _fill(words: Sequence[str], placeholders: Mapping[str, str]) -> list[str]:
+def _fill_placeholders(words: Sequence[str], placeholders: Mapping[str, str]) -> list[str]:
     return [_PLACEHOLDER.sub(lambda match: placeholders[match[1]], word) for word in words]
 
 

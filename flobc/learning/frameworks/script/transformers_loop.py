@@ -24,22 +24,23 @@ def join(
     Raises:
         UsageError: There is no validation data, or the examples cannot be counted.
     """
-    held_out = trainer.eval_dataset if validation is None else validation
-    if held_out is None:
+    validation_data = trainer.eval_dataset if validation is None else validation
+    if validation_data is None:
         raise UsageError("Validators need data to score on; give the Trainer an eval_dataset.")
 
-    examples = count_examples(trainer.train_dataset if training is None else training, "training")
-    validated = count_examples(held_out, "validation")
+    num_training_examples = count_examples(trainer.train_dataset if training is None else training, "training")
+    num_validation_examples = count_examples(validation_data, "validation")
     preprocessor = trainer.processing_class if tokenizer is None else tokenizer
     warnings = (_DEFAULT_SEED,) if trainer.args.seed == TrainingArguments.seed else ()
 
     def evaluate() -> Validation:
-        control = dict(vars(trainer.control))
+        saved_control = dict(vars(trainer.control))
         # Only validators evaluate. With this filter, the Trainer would leave out the batches that a model fails on.
         trainer.args.logging_nan_inf_filter = False
         metrics = trainer.evaluate(validation)
-        vars(trainer.control).update(control)  # a bad candidate is no reason for early stopping
-        return Validation(metrics, weight=validated, examples=validated)
+        # Undo what callbacks have decided: a bad model from the chain is no reason to stop the script early.
+        vars(trainer.control).update(saved_control)
+        return Validation(metrics, weight=num_validation_examples, examples=num_validation_examples)
 
     class FederationCallback(TrainerCallback):
         def on_train_begin(self, *_: Any, **__: Any) -> None:
@@ -47,10 +48,10 @@ def join(
                 Loop(
                     module=trainer.model_wrapped,
                     optimizers=[trainer.optimizer],
-                    examples=examples,
+                    examples=num_training_examples,
                     evaluate=evaluate,
                     training_data=trainer.train_dataset,
-                    validation_data=held_out,
+                    validation_data=validation_data,
                     length=trainer.state.max_steps,
                     tokenizer=preprocessor,
                     warnings=warnings,

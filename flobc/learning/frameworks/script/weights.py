@@ -26,10 +26,10 @@ from flobc.learning.task_api.task import ModelInfo, TensorInfo
 from flobc.protocol.genesis import TensorKind
 
 _REPLICATING = (DistributedDataParallel, DataParallel)
-_REFUSED = {"FullyShardedDataParallel": "FSDP1", "DeepSpeedEngine": "DeepSpeed"}
+_REFUSED_WRAPPERS = {"FullyShardedDataParallel": "FSDP1", "DeepSpeedEngine": "DeepSpeed"}
 """Wrappers that keep the real weights outside the module's parameters."""
 _BATCH_COUNTER = "num_batches_tracked"
-_SAMPLED = 256
+_NUM_SAMPLED_VALUES = 256
 """A step or a copy changes almost all values of a tensor, so a few show it."""
 _RANK_TOLERANCE = 1e-6
 """Ranks take the same steps, but different devices may round them differently."""
@@ -72,9 +72,9 @@ def gather(tensor: Any) -> Tensor:
 
 
 def sample_values(tensor: Any) -> bytes:
-    """Return some of this rank's values. Reading all of a large base would take longer than a round."""
+    """Return some of this rank's values. Reading a large frozen base whole would take longer than a round."""
     flat = view_as_floats(get_local(tensor).detach()).reshape(-1)
-    return flat[:: len(flat) // _SAMPLED + 1].cpu().double().numpy().tobytes()
+    return flat[:: len(flat) // _NUM_SAMPLED_VALUES + 1].cpu().double().numpy().tobytes()
 
 
 def _assign(tensor: Any, values: Tensor) -> None:
@@ -107,47 +107,56 @@ class Weights:
 
         layers = dict(module.named_modules(remove_duplicate=False))
         for layer in layers.values():
-            refused = _REFUSED.get(type(layer).__name__)
-            if refused:
-                raise UsageError(f"FLoBC cannot hand weights to {refused}; use FSDP2 (fully_shard) or DDP.")
+            wrapper_name = _REFUSED_WRAPPERS.get(type(layer).__name__)
+            if wrapper_name:
+                raise UsageError(f"FLoBC cannot hand weights to {wrapper_name}; use FSDP2 (fully_shard) or DDP.")
         if any(map(is_lazy, module.parameters())):
             raise UsageError("The model has lazy layers without a size; run it on one batch before flobc.federate.")
 
-        self._wrapped: set[str] = set()  # the path of each wrapper's child, whose last part names leave out
+        # The path of each wrapper's child. The last part of such a path is left out of the names of tensors.
+        self._wrapped_paths: set[str] = set()
         for path, layer in layers.items():
             if _is_wrapper(layer):
                 child, _ = next(layer.named_children())
-                self._wrapped.add(f"{path}.{child}".lstrip("."))
+                self._wrapped_paths.add(f"{path}.{child}".lstrip("."))
 
-        self._local: dict[str, Tensor] = {}  # the first values of the buffers that are not exchanged
+        self._fixed_buffers: dict[str, Tensor] = {}  # the first values of the buffers that are not exchanged
         self.info = self._describe()
-        frozen = {each.name for each in self.info.tensors if each.kind == "frozen"} - self._local.keys()
-        self._frozen = {name: sample_values(tensor) for name, tensor in self._list().items() if name in frozen}
+        frozen_names = {
+            tensor_info.name for tensor_info in self.info.tensors if tensor_info.kind == "frozen"
+        } - self._fixed_buffers.keys()
+        self._frozen_samples = {
+            name: sample_values(tensor) for name, tensor in self._list_tensors().items() if name in frozen_names
+        }
 
     def _describe(self) -> ModelInfo:
-        tensors: dict[int, TensorInfo] = {}
-        state = self._list()
-        buffers = {id(buffer) for buffer in self._module.buffers()}
+        """Return the model's tensors, and record the first values of the buffers that are not exchanged."""
+        infos_by_id: dict[int, TensorInfo] = {}
+        state = self._list_tensors()
+        buffer_ids = {id(buffer) for buffer in self._module.buffers()}
         for name, tensor in state.items():
-            kind: TensorKind = "train" if tensor.requires_grad and id(tensor) not in buffers else "frozen"
-            if id(tensor) in buffers and tensor.is_floating_point() and gather(tensor).isfinite().all():
+            kind: TensorKind = "train" if tensor.requires_grad and id(tensor) not in buffer_ids else "frozen"
+            if id(tensor) in buffer_ids and tensor.is_floating_point() and gather(tensor).isfinite().all():
                 kind = "variance" if name.endswith("running_var") else "buffer"
-            elif id(tensor) in buffers:  # a script that resumes from its checkpoint has counted batches before
-                first = gather(tensor).clone()
-                self._local[name] = first.zero_() if name.endswith(_BATCH_COUNTER) else first
+            elif id(tensor) in buffer_ids:
+                # BatchNorm's counter is recorded as 0: a script that resumes from a checkpoint has counted batches.
+                first_values = gather(tensor).clone()
+                self._fixed_buffers[name] = first_values.zero_() if name.endswith(_BATCH_COUNTER) else first_values
 
-            if id(tensor) not in tensors:  # a tied tensor is listed once
-                digest = compute_digest(gather(self._local.get(name, tensor))) if kind == "frozen" else b""
+            if id(tensor) not in infos_by_id:  # a tied tensor is listed once
+                digest = compute_digest(gather(self._fixed_buffers.get(name, tensor))) if kind == "frozen" else b""
                 shape = (*tensor.shape, 2) if tensor.is_complex() else tuple(tensor.shape)
-                tensors[id(tensor)] = TensorInfo(name, shape, str(tensor.dtype).removeprefix("torch."), kind, digest)
+                infos_by_id[id(tensor)] = TensorInfo(
+                    name, shape, str(tensor.dtype).removeprefix("torch."), kind, digest
+                )
 
-        if not any(each.kind == "train" for each in tensors.values()):
+        if not any(each.kind == "train" for each in infos_by_id.values()):
             raise UsageError("The model has no parameter that can be trained; build one with requires_grad=True.")
-        return ModelInfo(tuple(tensors.values()), tuple(map(self._rename, list_embeddings(self._module))))
+        return ModelInfo(tuple(infos_by_id.values()), tuple(map(self._strip_wrappers, list_embeddings(self._module))))
 
     def digest_buffers(self) -> dict[str, bytes]:
         """Return a digest of each exchanged buffer but running statistics. Call this before the first ``load``."""
-        state = self._list()
+        state = self._list_tensors()
         names = (each.name for each in self.info.tensors if each.kind == "buffer")
         return {
             name: digest_numbers(gather(state[name]).to(torch.float64, copy=True).numpy())
@@ -155,20 +164,20 @@ class Weights:
             if not name.endswith("running_mean")
         }
 
-    def _rename(self, name: str) -> str:
+    def _strip_wrappers(self, name: str) -> str:
         """Return a tensor's name without the parts that wrappers have added."""
         parts = name.split(".")
-        return ".".join(part for end, part in enumerate(parts, 1) if ".".join(parts[:end]) not in self._wrapped)
+        return ".".join(part for end, part in enumerate(parts, 1) if ".".join(parts[:end]) not in self._wrapped_paths)
 
-    def _list(self) -> dict[str, Tensor]:
+    def _list_tensors(self) -> dict[str, Tensor]:
         reshard(self._module)
         state = self._module.state_dict(keep_vars=True)
-        return {self._rename(name): tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
+        return {self._strip_wrappers(name): tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
 
     @torch.no_grad()
     def load(self, path: Path) -> None:
         """Give all ranks the vector in the first rank's file."""
-        state = self._list()
+        state = self._list_tensors()
         for tensor, start, _ in self.info.layout:
             array = _read(path, tensor, start) if self._ranks.is_first else np.empty(tensor.shape, np.float32)
             values = torch.from_numpy(array)
@@ -185,38 +194,41 @@ class Weights:
         Raises:
             UsageError: The training has changed what the chain would never see, or ranks have different weights.
         """
-        state = self._list()
-        total = 0.0  # a checksum with which the ranks compare their weights
+        state = self._list_tensors()
+        checksum = 0.0  # with this, the ranks compare their weights
         mode = "r+b" if is_trained else "wb"
         with path.open(mode) if self._ranks.is_first else nullcontext() as file:
             for tensor, start, _ in self.info.layout:
                 values = view_as_floats(gather(state[tensor.name]))
                 if tensor.kind == "train":
-                    total += float(values.abs().sum(dtype=torch.float64))
+                    checksum += float(values.abs().sum(dtype=torch.float64))
                 if file is None:
                     continue
 
-                if is_trained and values.element_size() < 4:  # rounding to 16 bits is not part of what was learnt
-                    given = torch.from_numpy(_read(path, tensor, start))
-                    values = given + (values.float() - given.to(values.dtype).float())
+                # A 16-bit model has started from rounded weights. Add only its change to the exact start values, so
+                # that the update does not contain the rounding error.
+                if is_trained and values.element_size() < 4:
+                    start_values = torch.from_numpy(_read(path, tensor, start))
+                    values = start_values + (values.float() - start_values.to(values.dtype).float())
                 file.write(values.float().contiguous().numpy().data)
 
         if is_trained:
             self._validate_frozen(state)
-            if not np.allclose(self._ranks.gather(total), total, rtol=_RANK_TOLERANCE, atol=0, equal_nan=True):
+            if not np.allclose(self._ranks.gather(checksum), checksum, rtol=_RANK_TOLERANCE, atol=0, equal_nan=True):
                 raise UsageError("The ranks have trained different weights; wrap the model with DDP or FSDP2.")
 
     def _validate_frozen(self, state: dict[str, Tensor]) -> None:
-        for name, sample in self._frozen.items():
+        """Raise UsageError if the loop has changed a frozen tensor, or a buffer that is not exchanged."""
+        for name, sample in self._frozen_samples.items():
             if name in state and (state[name].requires_grad or sample_values(state[name]) != sample):
                 raise UsageError(
                     f"The loop changes {name}, which was frozen when it began; give it requires_grad=True from "
                     "the start, or keep it outside the model."
                 )
 
-        for name, first in self._local.items():
+        for name, first_values in self._fixed_buffers.items():
             is_checked = name in state and not name.endswith(_BATCH_COUNTER)
-            if is_checked and compute_digest(gather(state[name])) != compute_digest(first):
+            if is_checked and compute_digest(gather(state[name])) != compute_digest(first_values):
                 raise UsageError(
                     f"The loop changes the buffer {name}, but the chain exchanges only finite real numbers, so the "
                     "export would be another model. Give it such numbers, or its final value before flobc.federate."
@@ -224,20 +236,22 @@ class Weights:
 
     def gather_state(self) -> dict[str, Tensor]:
         """Return the whole state dict on the first rank's CPU, and nothing on other ranks. Tied tensors stay tied."""
-        state = self._list()
-        for name, first in self._local.items():  # in place, because a library saves the module itself
-            _assign(state[name], view_as_floats(first))
+        state = self._list_tensors()
+        for name, first_values in self._fixed_buffers.items():  # in place, because a library saves the module itself
+            _assign(state[name], view_as_floats(first_values))
 
-        whole = {}
-        for key, tensor in {id(tensor): tensor for tensor in state.values()}.items():
+        whole_tensors = {}
+        for tensor_id, tensor in {id(tensor): tensor for tensor in state.values()}.items():
             values = gather(tensor)
             if self._ranks.is_first:
-                whole[key] = values
+                whole_tensors[tensor_id] = values
 
         if not self._ranks.is_first:
             return {}
-        return {name: whole[id(tensor)] for name, tensor in state.items()}
+        return {name: whole_tensors[id(tensor)] for name, tensor in state.items()}
 
 
 def _read(path: Path, tensor: TensorInfo, start: int) -> Any:
-    return np.fromfile(path, np.float32, tensor.size, offset=4 * start).reshape(tensor.shape)
+    return np.fromfile(path, np.float32, tensor.size, offset=np.dtype(np.float32).itemsize * start).reshape(
+        tensor.shape
+    )
