@@ -17,7 +17,7 @@ from flobc.cli.shared_options import DIR
 from flobc.errors import TransientError, UsageError
 from flobc.model_export.folder import CHAIN
 from flobc.ports.sites import SiteClient
-from flobc.protocol.versions import require_current
+from flobc.protocol.versions import require_current_protocol
 from flobc.studies.site.directory import POLICY, RESULTS
 from flobc.studies.site.overview import OVERVIEW, Overview, StudyView
 from flobc.studies.site.public_files import read_overview
@@ -128,7 +128,7 @@ def find_study(overview: Overview, name: str) -> StudyView:
     if study is None:
         for other in overview.other_versions:
             if other.name == name:
-                require_current(other.version, f"The study {name}")
+                require_current_protocol(other.version, f"The study {name}")
         names = [study.name for study in overview.studies]
         raise UsageError(f"{overview.name} knows no study {name!r}{suggest(name, names)} See: flobc study show")
     return study

@@ -37,7 +37,7 @@ from flobc.learning.user_code.importing import REQUIREMENTS
 from flobc.model_export.folder import BLOCKS, FORMAT, GENESIS, MANIFEST, PAGE, RESULTS_MANIFEST, VECTOR
 from flobc.model_export.signature import SIGNATURE
 from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
-from flobc.protocol.certificates import extend, require_quorum
+from flobc.protocol.certificates import require_quorum, verify_certified_headers
 from flobc.protocol.encoding import decode, encode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, place_tensors
 from flobc.protocol.identity import short_id
@@ -276,7 +276,7 @@ def _read_genesis(folder: Path, chain_id: bytes | None) -> tuple[Genesis, str | 
 def _certify_headers(genesis: Genesis, claimed: Reconfigurations, head: CertifiedHeader | None) -> Reconfigurations:
     """Check the certificates of the reconfigurations and of the model's header. Return the proved reconfigurations."""
     headers = claimed if head is None else (*claimed, head)
-    return extend(genesis, get_chain_id(genesis), (), headers)
+    return verify_certified_headers(genesis, get_chain_id(genesis), (), headers)
 
 
 def _build_inventory(folder: Path, report: ModelReport) -> Inventory:

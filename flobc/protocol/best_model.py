@@ -36,8 +36,8 @@ def get_monitored(genesis: Genesis, name: str) -> ChainMetric:
 
     metric = genesis.metric
     if metric is None or name != metric.name:
-        known = "loss" if metric is None else f"loss or {metric.name}"
-        raise UsageError(f"The chain has no {name} that --patience could watch; use --monitor {known}.")
+        choices = "loss" if metric is None else f"loss or {metric.name}"
+        raise UsageError(f"The chain has no {name} that --patience could watch; use --monitor {choices}.")
     if metric.higher_is_better is None:
         raise UsageError(
             f"The chain does not say whether a higher {name} is better; give the metric an attribute "
@@ -64,12 +64,13 @@ def choose_best(
         metric: What is compared. It must have a direction.
     """
     merit = _get_merit(child.header, metric)
-    if merit is None or (best is not None and parent.header.height <= best.height):
+    is_already_compared = best is not None and parent.header.height <= best.height
+    if merit is None or is_already_compared:
         return best
 
     # Other validators have other data, so the comparison begins again when they change.
     if best is None or best.child.header.validators != child.header.validators:
         return BestModel(parent, child)
 
-    highest = _get_merit(best.child.header, metric)
-    return BestModel(parent, child) if highest is None or merit > highest else best
+    best_merit = _get_merit(best.child.header, metric)
+    return BestModel(parent, child) if best_merit is None or merit > best_merit else best

@@ -403,12 +403,12 @@ def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
     # The header commits to update headers and votes only through the digests in the decisions.
     if len(body.votes) != len(body.decisions) or len(body.headers) != len(body.decisions):
         return "CHAIN-7", "the body does not have one update header and one list of votes for each decision"
-    for decision, update, votes in zip(body.decisions, body.headers, body.votes, strict=True):
-        name = decision.update.hex()[:12]
-        if compute_update_id(update) != decision.update or not verify_header(update):
-            return "CHAIN-7", f"the trainer of update {name} did not sign the header in the body"
+    for decision, update_header, votes in zip(body.decisions, body.headers, body.votes, strict=True):
+        short_update_id = decision.update.hex()[:12]
+        if compute_update_id(update_header) != decision.update or not verify_header(update_header):
+            return "CHAIN-7", f"the trainer of update {short_update_id} did not sign the header in the body"
         if compute_digest(votes) != decision.votes:
-            return "CHAIN-7", f"the votes on update {name} do not have the digest that is in the decision"
+            return "CHAIN-7", f"the votes on update {short_update_id} do not have the digest that is in the decision"
     return None
 
 

@@ -2,7 +2,7 @@
 
 **Theory of operation.** The genesis names the first validators. A *reconfiguration* is a certified header that names
 the next ones. So the list of a chain's reconfigurations proves, starting from the genesis alone, who certifies each
-block. All functions here take such a list, of which every item was checked by ``extend``.
+block. All functions here take such a list, whose items ``verify_certified_headers`` has checked.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def get_configured_at(known: Reconfigurations) -> int:
 
 
 def require_quorum(
-    genesis: Genesis, known: Reconfigurations, header: Header, signatures: Sequence[Seal] | Sequence[Ready]
+    genesis: Genesis, reconfigurations: Reconfigurations, header: Header, signatures: Sequence[Seal] | Sequence[Ready]
 ) -> None:
     """Check that a quorum of the validators in force signed ``header``. The caller has checked the header's chain.
 
@@ -48,7 +48,7 @@ def require_quorum(
 
     Args:
         genesis: The genesis of the header's chain.
-        known: The checked reconfigurations, at least all before the header.
+        reconfigurations: The checked reconfigurations, at least all before the header.
         header: The header that was signed.
         signatures: The seals of a certificate, or the readys that locked the header.
 
@@ -57,12 +57,12 @@ def require_quorum(
             order or invalid.
     """
     height = header.height
-    configured_at, configuration = find_configuration(genesis, known, height)
+    configured_at, configuration = find_configuration(genesis, reconfigurations, height)
     if (header.configured_at, header.validators) != (configured_at, configuration.validators):
         source = f"block {configured_at}" if configured_at else "the genesis"
         raise VerificationError(height, "CHAIN-17", f"the block does not name the validators that {source} appointed")
 
-    signers = [item.validator for item in signatures]
+    signers = [signature.validator for signature in signatures]
     if signers != sorted(set(signers)):
         raise VerificationError(height, "CHAIN-6", "the certificate contains a seal twice or out of order")
     if len(signers) < configuration.quorum:
@@ -71,11 +71,11 @@ def require_quorum(
         )
 
     expected = (header.chain, height, compute_header_digest(header))
-    for item in signatures:
-        is_of_header = (item.chain, item.height, item.header) == expected
-        if item.validator not in configuration.validators or not is_of_header or not verify_message(item):
-            name = item.validator.hex()[:12]
-            raise VerificationError(height, "CHAIN-6", f"the seal of {name} is invalid for this header")
+    for signature in signatures:
+        is_of_header = (signature.chain, signature.height, signature.header) == expected
+        if signature.validator not in configuration.validators or not is_of_header or not verify_message(signature):
+            short_key = signature.validator.hex()[:12]
+            raise VerificationError(height, "CHAIN-6", f"the seal of {short_key} is invalid for this header")
 
 
 def require_chain(chain: bytes, header: Header, height: int) -> None:
@@ -90,7 +90,7 @@ def require_chain(chain: bytes, header: Header, height: int) -> None:
         )
 
 
-def extend(
+def verify_certified_headers(
     genesis: Genesis, chain: bytes, known: Reconfigurations, items: Iterable[CertifiedHeader]
 ) -> Reconfigurations:
     """Check certified headers, and return ``known`` with the reconfigurations among them.

@@ -58,9 +58,10 @@ def read_metric(stated: int) -> int | None:
 
 
 def combine_metric(metric: ChainMetric | None, reported: Iterable[int], faulty: int) -> int | None:
-    """Return the median of the reports that have a value, or None if all of these could be ``faulty`` (ROUND-18).
+    """Return the median of the validators' reported metrics, or None if there are too few values (ROUND-18).
 
-    Among few values, liars could be the majority. So the result is one that more than ``faulty`` reports reach.
+    Up to ``faulty`` validators may lie, and among few values they could be the majority. So the result is never better
+    than what more than ``faulty`` reports reach. It is also None if the chain has no ``metric``.
     """
     values = [value for value in reported if value != NO_METRIC]
     if metric is None or len(values) <= faulty:

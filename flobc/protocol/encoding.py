@@ -95,7 +95,7 @@ class _Reader:
         end = self.offset + size
         if end > len(self.data):
             raise RemoteProtocolError(
-                "WIRE-3", f"{size} more bytes", f"{len(self.data) - self.offset} bytes before the end"
+                "WIRE-3", expected=f"{size} more bytes", actual=f"{len(self.data) - self.offset} bytes before the end"
             )
 
         piece = self.data[self.offset : end]
@@ -109,7 +109,7 @@ class _Reader:
         """
         count = int.from_bytes(self.take(4), "big")
         if count > MAX_LENGTH or count * item_size > len(self.data) - self.offset:
-            raise RemoteProtocolError("WIRE-5", "a length that fits the record", f"length {count}")
+            raise RemoteProtocolError("WIRE-5", expected="a length that fits the record", actual=f"length {count}")
         return count
 
 
@@ -191,6 +191,7 @@ _INTEGER_CODES = {1: "B", 2: "H", 4: "I", 8: "Q"}
 
 
 def _integer(width: _Width) -> _Form:
+    """Return the form of a big-endian integer of this width."""
     size = width.size
     signed = width.signed
 
@@ -227,7 +228,7 @@ def _write_bool(out: list[bytes], value: bool) -> None:
 def _read_bool(reader: _Reader) -> bool:
     byte = reader.take(1)[0]
     if byte > 1:
-        raise RemoteProtocolError("WIRE-4", "0 or 1 for a boolean", str(byte))
+        raise RemoteProtocolError("WIRE-4", expected="0 or 1 for a boolean", actual=str(byte))
     return byte == 1
 
 
@@ -246,13 +247,15 @@ def _read_text(reader: _Reader) -> str:
     try:
         return _read_bytes(reader).decode("utf-8")
     except UnicodeDecodeError as error:
-        raise RemoteProtocolError("WIRE-4", "UTF-8 text", str(error)) from error
+        raise RemoteProtocolError("WIRE-4", expected="UTF-8 text", actual=str(error)) from error
 
 
 _TEXT = _Form(lambda out, value: _write_bytes(out, value.encode("utf-8")), _read_text, 4)
 
 
 def _literal(choices: tuple[str, ...]) -> _Form:
+    """Return the form of a text that must be one of ``choices``."""
+
     def write(out: list[bytes], value: str) -> None:
         if value not in choices:
             raise LocalProtocolError("WIRE-1", f"one of {', '.join(choices)}", repr(value))
@@ -261,19 +264,21 @@ def _literal(choices: tuple[str, ...]) -> _Form:
     def read(reader: _Reader) -> str:
         text = _read_text(reader)
         if text not in choices:
-            raise RemoteProtocolError("WIRE-4", f"one of {', '.join(choices)}", repr(text))
+            raise RemoteProtocolError("WIRE-4", expected=f"one of {', '.join(choices)}", actual=repr(text))
         return text
 
     return _Form(write, read, 4)
 
 
 def _enumeration(cls: type[enum.IntEnum]) -> _Form:
+    """Return the form of an enumeration: one byte with the member's value."""
+
     def read(reader: _Reader) -> enum.IntEnum:
         byte = reader.take(1)[0]
         try:
             return cls(byte)
         except ValueError as error:
-            raise RemoteProtocolError("WIRE-4", f"a {cls.__name__} code", str(byte)) from error
+            raise RemoteProtocolError("WIRE-4", expected=f"a {cls.__name__} code", actual=str(byte)) from error
 
     def write(out: list[bytes], value: enum.IntEnum) -> None:
         out.append(int(value).to_bytes(1, "big"))
@@ -282,6 +287,8 @@ def _enumeration(cls: type[enum.IntEnum]) -> _Form:
 
 
 def _sequence(item: _Form) -> _Form:
+    """Return the form of a tuple: a 4-byte count, and then each item in the form ``item``."""
+
     def write(out: list[bytes], values: tuple[Any, ...]) -> None:
         out.append(len(values).to_bytes(4, "big"))
         for value in values:
@@ -298,15 +305,18 @@ def _sequence(item: _Form) -> _Form:
     return form
 
 
-def _pack_integers(plain: _Form, code: str) -> _Form:
-    """Return a form that writes and reads a whole sequence of integers with one call, such as a pass's scores."""
+def _pack_integers(plain_form: _Form, code: str) -> _Form:
+    """Return a form that writes and reads a whole sequence of integers with one ``struct`` call, for speed.
+
+    ``code`` is the ``struct`` code of one integer. ``plain_form`` handles the same sequence item by item.
+    """
     size = struct.calcsize(f">{code}")
 
     def write(out: list[bytes], values: tuple[int, ...]) -> None:
         try:
             out.append(struct.pack(f">I{len(values)}{code}", len(values), *values))
         except (struct.error, TypeError):
-            plain.write(out, values)  # raises an error that names the value
+            plain_form.write(out, values)  # raises an error that names the value
 
     def read(reader: _Reader) -> tuple[int, ...]:
         count = reader.length(size)
@@ -315,38 +325,42 @@ def _pack_integers(plain: _Form, code: str) -> _Form:
     return _Form(write, read, 4)
 
 
-def _mapping(key: _Form, value: _Form) -> _Form:
-    def key_bytes(item: Any) -> bytes:
+def _mapping(key_form: _Form, value_form: _Form) -> _Form:
+    """Return the form of a dict: a 4-byte count, and then the pairs in strictly ascending order of encoded key."""
+
+    def encode_key(key: Any) -> bytes:
         parts: list[bytes] = []
-        key.write(parts, item)
+        key_form.write(parts, key)
         return b"".join(parts)
 
     def write(out: list[bytes], values: dict[Any, Any]) -> None:
         out.append(len(values).to_bytes(4, "big"))
-        for encoded, item in sorted((key_bytes(item), item) for item in values):
-            out.append(encoded)
-            value.write(out, values[item])
+        for encoded_key, key in sorted((encode_key(key), key) for key in values):
+            out.append(encoded_key)
+            value_form.write(out, values[key])
 
     def read(reader: _Reader) -> dict[Any, Any]:
-        count = reader.length(max(1, key.minimum + value.minimum))
+        count = reader.length(max(1, key_form.minimum + value_form.minimum))
 
         result: dict[Any, Any] = {}
-        previous = b""
+        previous_key = b""
         for index in range(count):
             start = reader.offset
-            item = key.read(reader)
-            encoded = reader.data[start : reader.offset]
-            if index and encoded <= previous:
-                raise RemoteProtocolError("WIRE-6", "keys in ascending order", encoded.hex())
+            key = key_form.read(reader)
+            encoded_key = reader.data[start : reader.offset]
+            if index > 0 and encoded_key <= previous_key:
+                raise RemoteProtocolError("WIRE-6", expected="keys in ascending order", actual=encoded_key.hex())
 
-            previous = encoded
-            result[item] = value.read(reader)
+            previous_key = encoded_key
+            result[key] = value_form.read(reader)
         return result
 
-    return _Form(write, read, 4)
+    return _Form(write, read, minimum=4)
 
 
 def _optional(inner: _Form) -> _Form:
+    """Return the form of a value that may be None: the byte 0, or the byte 1 and then the value in ``inner``."""
+
     def write(out: list[bytes], value: Any) -> None:
         if value is None:
             out.append(b"\x00")
@@ -397,6 +411,11 @@ def _split_runs(fields: Mapping[str, _Form]) -> list[_Run]:
 
 
 def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
+    """Build the functions that write and read a dataclass, field by field in the order of their declaration.
+
+    Adjacent fields of fixed width form a *run*, which one ``struct`` call handles. ``skip_last`` leaves out the last
+    field, which gives the part of a signed message that its signature covers.
+    """
     hints = typing.get_type_hints(cls, include_extras=True)
     names = [field.name for field in dataclasses.fields(cls)]
     if skip_last:
@@ -405,18 +424,18 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
     runs = _split_runs(fields)
 
     # A signed message caches the encoding of all fields before its signature.
-    signature = names[-1] if issubclass(cls, Signable) and not skip_last else None
+    signature_field = names[-1] if issubclass(cls, Signable) and not skip_last else None
 
     def write(out: list[bytes], value: Any) -> None:
-        if signature is not None:
+        if signature_field is not None:
             out.append(value.covered)
-            fields[signature].write(out, getattr(value, signature))
+            fields[signature_field].write(out, getattr(value, signature_field))
             return
 
         for forms, packed in runs:
-            whole = None if packed is None else packed.pack(value)
-            if whole is not None:
-                out.append(whole)
+            run_bytes = None if packed is None else packed.pack(value)
+            if run_bytes is not None:
+                out.append(run_bytes)
             else:  # If a value did not fit, writing field by field raises an error that names it.
                 for name, form in forms.items():
                     form.write(out, getattr(value, name))
@@ -425,17 +444,19 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
         start = reader.offset
         values: list[Any] = []
         for forms, packed in runs:
-            unpacked = None if packed is None else packed.unpack(reader.data, reader.offset)
-            if packed is not None and unpacked is not None:
+            run_values = None if packed is None else packed.unpack(reader.data, reader.offset)
+            if packed is not None and run_values is not None:
                 reader.offset += packed.size
-                values += unpacked
+                values += run_values
             else:
                 for form in forms.values():
                     values.append(form.read(reader))
 
         record = cls(*values)
-        if signature is not None:  # these bytes are the only encoding of the message, so it need not be encoded again
-            record.__dict__["covered"] = reader.data[start : reader.offset - fields[signature].minimum]
+        if (
+            signature_field is not None
+        ):  # these bytes are the only encoding of the message, so it need not be encoded again
+            record.__dict__["covered"] = reader.data[start : reader.offset - fields[signature_field].minimum]
         return record
 
     return _Form(write, read, sum(form.minimum for form in fields.values()))
@@ -450,15 +471,19 @@ _PLAIN: dict[Any, _Form] = {
 
 
 def _form(hint: Any) -> _Form:
-    """Return the form of an annotation. One without a form is a bug in the message class."""
+    """Return the functions that write and read values of a type annotation.
+
+    Raises:
+        LocalProtocolError: The annotation has no canonical encoding, which is a bug in the message class.
+    """
     if hint in _PLAIN:
         return _PLAIN[hint]
 
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
     if origin is Annotated:
-        meaning = arguments[1]
-        return _integer(meaning) if isinstance(meaning, _Width) else _fixed(meaning.size)
+        layout = arguments[1]
+        return _integer(layout) if isinstance(layout, _Width) else _fixed(layout.size)
     if origin is Literal:
         return _literal(arguments)
 
@@ -497,7 +522,9 @@ def decode(cls: type[T], data: bytes, start: int = 0) -> T:
     reader = _Reader(data, start)
     value: T = _record_form(cls).read(reader)
     if reader.offset != len(data):
-        raise RemoteProtocolError("WIRE-3", "the end of the record", f"{len(data) - reader.offset} bytes more")
+        raise RemoteProtocolError(
+            "WIRE-3", expected="the end of the record", actual=f"{len(data) - reader.offset} bytes more"
+        )
     return value
 
 

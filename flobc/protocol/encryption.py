@@ -66,18 +66,19 @@ def unwrap_secret(keys: bytes, context: bytes, recipients: Sequence[bytes], read
         reader: One of the recipients, with its private key.
     """
     try:
-        decoded = decode(Boxes, keys)
+        decoded_boxes = decode(Boxes, keys)
     except RemoteProtocolError:
         return None
-    shared = reader.agree(decoded.point)
-    if shared is None or len(decoded.boxes) != len(recipients):
+    shared_secret = reader.agree(decoded_boxes.point)
+    if shared_secret is None or len(decoded_boxes.boxes) != len(recipients):
         return None
 
     place = recipients.index(reader.public_key)
-    secret = _mask(decoded.boxes[place], shared, decoded.point, reader.public_key)
+    secret = _mask(decoded_boxes.boxes[place], shared_secret, decoded_boxes.point, reader.public_key)
 
-    # If the point is right, so is the box that gave the secret. Checking it would take another key agreement.
-    other_boxes = Boxes(decoded.point, decoded.boxes[:place] + decoded.boxes[place + 1 :])
+    # The secret determines the point and all boxes, so compute them again and compare. The reader's own box is left
+    # out to save a key agreement: if the point is right, so is the box that gave the secret.
+    other_boxes = Boxes(decoded_boxes.point, decoded_boxes.boxes[:place] + decoded_boxes.boxes[place + 1 :])
     other_recipients = [*recipients[:place], *recipients[place + 1 :]]
     return secret if is_secret_of(encode(other_boxes), context, other_recipients, secret) else None
 
@@ -99,18 +100,18 @@ def open_box(keys: bytes, context: bytes, reader: Identity, validators: Sequence
         validators: Signing keys in the likely order of the boxes. If the reader is one, its place is tried first.
     """
     try:
-        decoded = decode(Boxes, keys)
+        decoded_boxes = decode(Boxes, keys)
     except RemoteProtocolError:
         return None
-    shared = reader.agree(decoded.point)
-    if shared is None:
+    shared_secret = reader.agree(decoded_boxes.point)
+    if shared_secret is None:
         return None
 
-    first = validators.index(reader.public_key) if reader.public_key in validators else 0
-    for box in decoded.boxes[first:] + decoded.boxes[:first]:
-        secret = _mask(box, shared, decoded.point, reader.public_key)
+    likely_place = validators.index(reader.public_key) if reader.public_key in validators else 0
+    for box in decoded_boxes.boxes[likely_place:] + decoded_boxes.boxes[:likely_place]:
+        secret = _mask(box, shared_secret, decoded_boxes.point, reader.public_key)
         # The point is derived from the secret, so only the true secret gives it again.
-        if decoded.point == compute_point(_derive("BoxScalar", secret + context)):
+        if decoded_boxes.point == compute_point(_derive("BoxScalar", secret + context)):
             return secret
     return None
 

@@ -29,7 +29,7 @@ from flobc.protocol.params import (
 )
 from flobc.protocol.sync_schemes import SyncParams, get_scheme
 from flobc.protocol.update_protection import get_protection, validate_protection
-from flobc.protocol.versions import has_other_version, require_current
+from flobc.protocol.versions import has_other_version, require_current_protocol
 
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
@@ -123,7 +123,11 @@ class ModelSpec:
         return sizes
 
     def count_head(self) -> int:
-        """Return the size of the last two trained tensors, or of the last one, as far as they are small (AGG-35)."""
+        """Return how many coordinates the model's *head* has, which is usually its output layer (AGG-35).
+
+        The head is the last two trained tensors, or else the last one, if they are at most a 16th of all trained
+        coordinates. Otherwise the result is 0.
+        """
         sizes = [prod(tensor.shape) for tensor in self.tensors if tensor.kind == "train"]
         for head in (sum(sizes[-2:]), sum(sizes[-1:])):
             if 16 * head <= sum(sizes):
@@ -186,10 +190,10 @@ def decode_genesis(data: bytes, source: str, release: str | None = None) -> Gene
     subject = f"The chain in {source}"
     # Another version may have another layout, so it is refused before decoding could call it damaged.
     if has_other_version(data):
-        require_current(int.from_bytes(data[:2], "big"), subject, release)
+        require_current_protocol(int.from_bytes(data[:2], "big"), subject, release)
 
     genesis = decode(Genesis, data)
-    require_current(genesis.version, subject, release)
+    require_current_protocol(genesis.version, subject, release)
     return genesis
 
 
@@ -204,17 +208,19 @@ def validate_genesis(genesis: Genesis) -> None:
     Raises:
         UsageError: It cannot. The message names the field, what was expected and what was found.
     """
-    require_current(genesis.version, "The genesis")
+    require_current_protocol(genesis.version, subject="The genesis")
     _validate_model_and_members(genesis)
 
-    validate_protection(genesis.params, len(genesis.validators))
-    validate_admission(genesis.params, len(genesis.trainers))
-    validate_parameters(genesis.params)
-    validate_codec(genesis.params)
-    validate_agreements(genesis.params, "genesis")
+    params = genesis.params
+    validate_protection(params, validators=len(genesis.validators))  # what masking and noise require of the params
+    validate_admission(params, num_trainers=len(genesis.trainers))
+    validate_parameters(params)  # each param's own type and range
+    validate_codec(params)
+    validate_agreements(params, where="genesis")  # what members agreed about single trainers, such as their sizes
 
 
 def _validate_model_and_members(genesis: Genesis) -> None:
+    """Check the digest of the task's code, the model, the metric, and the members' keys and names."""
     if len(genesis.code) not in (0, 32):
         raise UsageError(
             f"The digest of the task's code has {len(genesis.code)} bytes, but needs 32 or none; create a new genesis."
@@ -237,13 +243,13 @@ def validate_agreements(params: ChainParams, where: str) -> None:
     Raises:
         UsageError: A list is too long or has an invalid key, or a size is 0.
     """
-    differing = params.scoring.known_to_differ
-    if len(differing) > MAX_KNOWN_TO_DIFFER:
+    differing_trainers = params.scoring.known_to_differ
+    if len(differing_trainers) > MAX_KNOWN_TO_DIFFER:
         raise UsageError(
-            f"The {where} names {len(differing)} trainers as known to differ, but the limit is {MAX_KNOWN_TO_DIFFER}; "
-            "name fewer."
+            f"The {where} names {len(differing_trainers)} trainers as known to differ, but the limit is "
+            f"{MAX_KNOWN_TO_DIFFER}; name fewer."
         )
-    validate_keys("trainers that are known to differ", differing, where)
+    validate_keys("trainers that are known to differ", differing_trainers, where)
 
     sizes = params.weights.sizes
     if len(sizes) > MAX_AGREED_SIZES:
@@ -277,6 +283,7 @@ def validate_codec(params: ChainParams) -> None:
 
 
 def _validate_model(model: ModelSpec) -> None:
+    """Check that the model's chunks and tensors are within the limits, and that its tensors add up to its size."""
     if model.size < 1 or model.chunk_size < 1:
         raise UsageError("The model's size or its chunk size is 0. Give the model at least one trainable tensor.")
     if model.num_chunks > MAX_CHUNKS:
@@ -343,8 +350,8 @@ def validate_keys(role: str, keys: Sequence[bytes], where: str) -> None:
         _validate_key(role, key, where)
 
 
-def validate_admission(params: ChainParams, members: int) -> None:
-    """Check that a chain can run with ``members`` trainers.
+def validate_admission(params: ChainParams, num_trainers: int) -> None:
+    """Check that a chain's admission params are consistent, and allow it to run with ``num_trainers`` trainers.
 
     Raises:
         UsageError: Invitations lack a valid operator, a limit on trainers is exceeded, or no round could close.
@@ -362,25 +369,26 @@ def validate_admission(params: ChainParams, members: int) -> None:
             f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
             f"{admission.max_trainers}; lower it, or choose --scoring alone."
         )
-    if members > admission.max_trainers:
+    if num_trainers > admission.max_trainers:
         raise UsageError(
-            f"The chain would have {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."
+            f"The chain would have {num_trainers} trainers, but the limit is {admission.max_trainers}; "
+            "raise max_trainers."
         )
 
     if admission.mode == "allowlist":
-        _validate_allowlist(params.sync, members)
+        _validate_allowlist(params.sync, num_trainers)
 
 
-def _validate_allowlist(sync: SyncParams, members: int) -> None:
+def _validate_allowlist(sync: SyncParams, num_trainers: int) -> None:
     """Check that this many trainers can close a round, because no others can join them."""
-    if not members:
+    if not num_trainers:
         raise UsageError("An allowlist without trainers would admit nobody; name at least one trainer.")
 
-    maximum = members * (1 if get_scheme(sync).is_lockstep else sync.max_updates_per_round)
-    if sync.min_updates > maximum:
+    max_updates = num_trainers * (1 if get_scheme(sync).is_lockstep else sync.max_updates_per_round)
+    if sync.min_updates > max_updates:
         raise UsageError(
-            f"No round would ever close: sync.min_updates is {sync.min_updates}, but {members} trainers publish at "
-            f"most {maximum} updates from one base. Lower sync.min_updates."
+            f"No round would ever close: sync.min_updates is {sync.min_updates}, but {num_trainers} trainers publish "
+            f"at most {max_updates} updates from one base. Lower sync.min_updates."
         )
 
 

@@ -139,9 +139,13 @@ def validate_public_key(key: bytes) -> None:
         RemoteProtocolError: The key is not valid (WIRE-13).
     """
     if len(key) != PUBLIC_KEY_BYTES:
-        raise RemoteProtocolError(_RULE, f"a public key of {PUBLIC_KEY_BYTES} bytes", f"{len(key)} bytes")
+        raise RemoteProtocolError(
+            _RULE, expected=f"a public key of {PUBLIC_KEY_BYTES} bytes", actual=f"{len(key)} bytes"
+        )
     if not is_valid_public_key(key):
-        raise RemoteProtocolError(_RULE, "the canonical encoding of a curve point of prime order", f"key {key.hex()}")
+        raise RemoteProtocolError(
+            _RULE, expected="the canonical encoding of a curve point of prime order", actual=f"key {key.hex()}"
+        )
 
 
 def verify_signature(key: PublicKey, message: bytes, signature: bytes) -> bool:

@@ -95,17 +95,17 @@ def count_doubted(validators: int) -> int:
     return validators // 3
 
 
-def compute_progress(measured: Measurement) -> int:
+def compute_progress(measurement: Measurement) -> int:
     """Return the share by which a validator's loss of the parent is below that of a constant answer, in 1e-6 (JOINT-7).
 
     >>> compute_progress(Measurement(encode_loss(0.5), 0, constant=encode_loss(2.0)))
     750000
     """
-    constant = read_loss(measured.constant)
-    if not constant:
+    constant_loss = read_loss(measurement.constant)
+    if not constant_loss:
         return 0
 
-    progress = (constant - read_loss(measured.parent)) * PPM // abs(constant)
+    progress = (constant_loss - read_loss(measurement.parent)) * PPM // abs(constant_loss)
     return max(0, min(progress, PPM))
 
 
@@ -123,16 +123,23 @@ def compute_evidence(
 ) -> list[int]:
     """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
 
+    Each validator's scores become *gains*, in which a usual update has 1,000,000. An update's evidence is its highest
+    gain after skipping as many validators as may lie.
+
+    A *lone* update is one that some validator finds useful, although this evidence is negative. It may come from a
+    minority whose data only that validator has. Its evidence is raised while the harm of all lone updates stays near a
+    budget, which grows with the model's progress.
+
     Args:
         scores: For each validator, its score of each update, in 1e-6.
         lengths: Each update's norm after discount and clipping, in any common unit.
         weights: Each update's weight, in any common unit.
         trust: The trust of each update's trainer before the round, in 1e-6.
-        is_established: For each update, whether its trainer is established.
+        is_established: For each update, whether its trainer is established, that is, not on probation.
         active: The number of established trainers, including active ones without an update.
-        doubted: The result of ``count_doubted``.
-        progress: Each validator's result of ``compute_progress``.
-        lone_validator: The param of this name, in 1e-6.
+        doubted: The number of validators that may lie (``count_doubted``).
+        progress: Each validator's progress of the model over a constant answer, in 1e-6 (``compute_progress``).
+        lone_validator: The factor for the budget of lone updates, in 1e-6 (the param ``lone_validator``).
 
     Examples:
         Three of four validators find that the last update undoes their training:
@@ -147,30 +154,36 @@ def compute_evidence(
         >>> compute_evidence(scores, trust=[PPM] * 3, progress=[PPM // 2] * 4, lone_validator=PPM, **shared)[2]
         0
     """
-    rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
-    ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
-    gains = [column[doubted] for column in ranked]
+    gains_by_validator = [
+        _compute_gains(validator_scores, lengths, is_established, active) for validator_scores in scores
+    ]
+    ranked_gains = [sorted(column, reverse=True) for column in zip(*gains_by_validator, strict=True)]
+    gains = [column[doubted] for column in ranked_gains]
     evidence = list(gains)
 
-    # A lone update is of use by the best validator's score, and does harm by the one that counts.
-    lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[doubted] < 0]
-    cost = -sum(weights[index] * gains[index] for index in lone)
-    gained = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
-    common = median_low(progress)
+    # A lone update has at least a usual gain for its most favourable validator, but a negative gain that counts.
+    lone_indices = [index for index, column in enumerate(ranked_gains) if column[0] >= PPM and column[doubted] < 0]
+    lone_harm = -sum(weights[index] * gains[index] for index in lone_indices)
+    total_gain = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
+    median_progress = median_low(progress)
 
-    for index in lone:
+    for index in lone_indices:
         # A true minority costs the others more as the loss falls, about with the square of the progress. So a liar's
         # accomplices get no budget for a model that only guesses. Among a few sites, all updates can be lone and none
         # gains. There, the model fits an honest site's data, but not data with a mistake.
-        own = max(value for row, value in zip(rows, progress, strict=True) if row[index] >= PPM)
-        allowed = max(gained * common**2, weights[index] * SITE_HARM * min(own, common) ** 2)
-        budget = allowed * lone_validator // PPM**3
+        supporter_progress = max(
+            value for row, value in zip(gains_by_validator, progress, strict=True) if row[index] >= PPM
+        )
+        allowed_harm = max(
+            total_gain * median_progress**2, weights[index] * SITE_HARM * min(supporter_progress, median_progress) ** 2
+        )
+        budget = allowed_harm * lone_validator // PPM**3
         if budget:
             # The steepest evidence keeps the recovery of trust (TRUST-20) from holding the cost far above the budget.
-            unused = (budget - cost) * MAX_EVIDENCE // budget
+            budget_evidence = (budget - lone_harm) * MAX_EVIDENCE // budget
             # An unused budget only restores trust. A reserve from harmless rounds would pay for any harm in the others.
-            restoring = MAX_EVIDENCE * max(0, INITIAL_TRUST - trust[index]) // INITIAL_TRUST
-            evidence[index] = max(evidence[index], min(unused, restoring))
+            restoring_evidence = MAX_EVIDENCE * max(0, INITIAL_TRUST - trust[index]) // INITIAL_TRUST
+            evidence[index] = max(evidence[index], min(budget_evidence, restoring_evidence))
 
     return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
 
@@ -180,18 +193,21 @@ def _compute_gains(
 ) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 of the usual size (JOINT-6).
 
+    A gain is ``(score * length - shared harm) / usual size``. The usual size is the median magnitude of these products.
+    The shared harm is their median, or a higher rank if few of the ``active`` trainers took part, and at most 0.
+
     Only established trainers say what is usual, because anyone may bring a crowd of newcomers.
     """
     products = [score * length for score, length in zip(scores, lengths, strict=True)]
-    usual = sorted(itertools.compress(products, is_established))
+    usual_products = sorted(itertools.compress(products, is_established))
 
     # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault
     # of theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
-    position = max(len(usual) // 2, active // 3)
-    shared = min(0, usual[position]) if position < len(usual) else 0
+    position = max(len(usual_products) // 2, active // 3)
+    shared_harm = min(0, usual_products[position]) if position < len(usual_products) else 0
 
-    size = max(1, median_high(map(abs, usual)))
-    return [(product - shared) * PPM // size for product in products]
+    usual_size = max(1, median_high(map(abs, usual_products)))
+    return [(product - shared_harm) * PPM // usual_size for product in products]
 
 
 def extend_losses(recent: RecentLosses, measurements: Mapping[bytes, Measurement]) -> dict[bytes, tuple[int, ...]]:
@@ -205,6 +221,8 @@ def extend_losses(recent: RecentLosses, measurements: Mapping[bytes, Measurement
 
 def compute_limit(params: ScoringParams, recent: Sequence[int], *, has_statistics: bool) -> int:
     """Return the highest loss to which a validator does not object, in 2^-149 (JOINT-8).
+
+    The limit is the mean of its recent losses, or the newest one if that is higher, plus a relative margin.
 
     Args:
         params: The params with the margin ``max_regression_ppm``.
@@ -229,28 +247,34 @@ def is_regression(
     *,
     has_statistics: bool = False,
 ) -> bool:
-    """Return whether all but ``doubted`` validators find the model above their limits (JOINT-8)."""
+    """Return whether a model's loss is too high for the block to take its step (JOINT-8).
+
+    Each validator's limit follows from its ``recent`` losses. The model is a regression unless more than ``doubted``
+    validators, the number that may lie, find its loss within their limit. A ``max_regression_ppm`` of 0 turns this off.
+    """
     if not params.max_regression_ppm:
         return False
 
-    consents = 0
+    num_consenting = 0
     for validator, measurement in measurements.items():
         limit = compute_limit(params, recent[validator], has_statistics=has_statistics)
-        consents += read_loss(measurement.model) <= limit
-    return consents <= doubted
+        num_consenting += read_loss(measurement.model) <= limit
+    return num_consenting <= doubted
 
 
 def has_risen(params: ScoringParams, measurements: Mapping[bytes, Measurement], doubted: int, margins: int = 0) -> bool:
-    """Return whether all but ``doubted`` validators find the loss above the parent's by over ``margins`` (JOINT-8).
+    """Return whether a model's loss is above its parent's for all validators but at most ``doubted`` (JOINT-8).
+
+    A rise of up to ``margins`` times ``max_regression_ppm`` is tolerated. If that param is 0, the result is False.
 
     This is the test of adaptive restart (O'Donoghue and Candes, arXiv 1204.3982).
     """
     if not params.max_regression_ppm:
         return False
 
-    consents = 0
+    num_consenting = 0
     for measurement in measurements.values():
         parent_loss = read_loss(measurement.parent)
         limit = parent_loss + abs(parent_loss) * margins * params.max_regression_ppm // PPM
-        consents += read_loss(measurement.model) <= limit
-    return consents <= doubted
+        num_consenting += read_loss(measurement.model) <= limit
+    return num_consenting <= doubted

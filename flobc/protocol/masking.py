@@ -128,23 +128,27 @@ class Dealing:
 
 
 def deal(trainer: Party, threshold: int) -> Dealing:
-    """Return the seeds of a trainer's update, with shares of which ``threshold`` determine each (MASK-6)."""
+    """Derive the seeds that mask a trainer's update, and split each into secret shares for the validators (MASK-6).
+
+    There is one seed for each trainer of the cohort, including this one. ``threshold`` shares determine a seed. Each
+    validator's shares are encrypted in its *box*, and their digest lets anyone check them once they are published.
+    """
     validators = trainer.cohort.validators
-    seeds = {other: _derive_seed(trainer, other) for other in trainer.cohort.trainers}
-    by_seed = [
-        split_secret(seed, _derive_coefficients(trainer, other, threshold - 1), len(validators))
-        for other, seed in seeds.items()
+    seeds = {peer: _derive_seed(trainer, peer) for peer in trainer.cohort.trainers}
+    shares_by_seed = [
+        split_secret(seed, _derive_coefficients(trainer, peer, threshold - 1), len(validators))
+        for peer, seed in seeds.items()
     ]
 
     boxes = []
     digests = []
     for place, (validator, masking_key) in enumerate(validators.items()):
-        shares = [all_shares[place] for all_shares in by_seed]
-        shared = trainer.masking.agree_with_key(masking_key)
-        boxes.append(_apply_box_key(shared + trainer.base + trainer.key + validator, b"".join(shares)))
+        shares = [all_shares[place] for all_shares in shares_by_seed]
+        shared_secret = trainer.masking.agree_with_key(masking_key)
+        boxes.append(_apply_box_key(shared_secret + trainer.base + trainer.key + validator, b"".join(shares)))
         digests.append(compute_share_digest(shares, opened=[True] * len(shares)))
 
-    signed_seeds = sort_seeds([(trainer.key, other, seed) for other, seed in seeds.items()])
+    signed_seeds = sort_seeds([(trainer.key, peer, seed) for peer, seed in seeds.items()])
     return Dealing(signed_seeds, b"".join(boxes), tuple(digests))
 
 
@@ -173,27 +177,28 @@ def list_opened(cohort: Cohort, trainer: bytes, listed: Collection[bytes]) -> li
     return [other == trainer or other not in listed for other in cohort.trainers]
 
 
-def open_box(validator: Party, trainer: bytes, boxes: bytes, listed: Collection[bytes]) -> tuple[bytes, ...]:
-    """Return a validator's item for a listed trainer: its share of each opened seed, and the leaf of each other one.
+def open_box(validator: Party, trainer: bytes, boxes: bytes, summed_trainers: Collection[bytes]) -> tuple[bytes, ...]:
+    """Decrypt a validator's secret shares of a trainer's seeds, and return what it may publish of them.
 
-    The result means nothing unless it gives the share digest in the update's header.
+    For each seed that the sum needs opened, the result has the share itself. For each other seed, it has only the
+    share's hash. The result means nothing unless it gives the share digest in the update's header.
 
     Args:
         validator: The validator that opens its box.
         trainer: The key of the trainer that dealt the shares.
         boxes: The first chunk of this trainer's payload. It can be any bytes.
-        listed: The trainers whose updates are in the sum.
+        summed_trainers: The trainers whose updates are in the sum.
     """
     cohort = validator.cohort
     size_bytes = SCALAR_BYTES * len(cohort.trainers)
     start = size_bytes * list(cohort.validators).index(validator.key)
     box = boxes[start : start + size_bytes].ljust(size_bytes, b"\0")
 
-    shared = validator.masking.agree_with_key(cohort.trainers[trainer].masking_key)
-    data = _apply_box_key(shared + validator.base + trainer + validator.key, box)
-    shares = [data[at : at + SCALAR_BYTES] for at in range(0, size_bytes, SCALAR_BYTES)]
+    shared_secret = validator.masking.agree_with_key(cohort.trainers[trainer].masking_key)
+    plaintext = _apply_box_key(shared_secret + validator.base + trainer + validator.key, box)
+    shares = [plaintext[offset : offset + SCALAR_BYTES] for offset in range(0, size_bytes, SCALAR_BYTES)]
 
-    pairs = zip(shares, list_opened(cohort, trainer, listed), strict=True)
+    pairs = zip(shares, list_opened(cohort, trainer, summed_trainers), strict=True)
     return tuple(share if is_opened else _compute_leaf(share) for share, is_opened in pairs)
 
 
@@ -262,15 +267,19 @@ def mask_peaks(peaks: Sequence[int], seeds: Seeds) -> tuple[int, ...]:
 
 
 def list_segment_ends(model: ModelSpec) -> tuple[int, ...]:
-    """Return the coordinate at which each segment of a model ends (MASK-7)."""
+    """Return the coordinate at which each segment of a model ends (MASK-7).
+
+    A *segment* is a run of tensors of one kind that are quantised within the same range. Each tensor is its own
+    segment, unless its kind has more than ``SEGMENTS_PER_KIND`` tensors.
+    """
     places = place_tensors(model.tensors)
     ends: list[int] = []
     for kind in ("train", "buffer", "variance"):
         stops = [stop for tensor, _, stop in places if tensor.kind == kind]
         tensors_per_segment = max(1, divide_up(len(stops), SEGMENTS_PER_KIND))
         for first in range(0, len(stops), tensors_per_segment):
-            segment = stops[first : first + tensors_per_segment]
-            ends.append(segment[-1])
+            segment_stops = stops[first : first + tensors_per_segment]
+            ends.append(segment_stops[-1])
     return tuple(ends)
 
 

@@ -113,7 +113,8 @@ def verify_inclusion(leaf: bytes, index: int, size: int, proof: Sequence[bytes],
         if last == 0:  # the proof is too long
             return False
 
-        if node & 1 or node == last:
+        is_right_child = node & 1 == 1
+        if is_right_child or node == last:  # the sibling is on the left
             digest = _node_hash(sibling, digest)
             while node and not node & 1:  # a last node has moved up unchanged until it met this sibling
                 node >>= 1

@@ -643,7 +643,7 @@ def decode_record(data: bytes) -> Record:
     """
     cls = _TYPES.get(data[0]) if data else None
     if cls is None:
-        raise RemoteProtocolError("WIRE-10", "a known record type", data[:1].hex() or "no bytes")
+        raise RemoteProtocolError("WIRE-10", expected="a known record type", actual=data[:1].hex() or "no bytes")
     message: Record = decode(cls, data, start=1)
     return message
 

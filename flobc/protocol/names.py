@@ -58,37 +58,42 @@ def validate_member_names(names: Mapping[bytes, str], roles: Iterable[Collection
     Raises:
         UsageError: A name is invalid, belongs to another key, or is given twice within a role.
     """
-    unknown = dict(names)
+    unmatched_names = dict(names)
     for keys in roles:
-        seen = set()
+        role_names = set()
         for key in keys:
-            name = unknown.pop(key, None)
+            name = unmatched_names.pop(key, None)
             if name is None:
                 continue
             validate_name(name)
-            if name in seen:
+            if name in role_names:
                 raise UsageError(f"The {where} gives the name {name} to two nodes; give each node its own name.")
-            seen.add(name)
+            role_names.add(name)
 
-    if unknown:
-        raise UsageError(f"The {where} names the key {min(unknown).hex()}, but does not add it; leave its name out.")
+    if unmatched_names:
+        raise UsageError(
+            f"The {where} names the key {min(unmatched_names).hex()}, but does not add it; leave its name out."
+        )
 
 
 def choose_name(asked: str, taken: Iterable[str], *, is_vouched: bool) -> str:
     """Return the name that a new node gets (CHAIN-51).
+
+    This is the name that was asked for, if someone vouches for it and it looks like no other. Otherwise it gets the
+    next free number, as in ``trainer#2``.
 
     Args:
         asked: The valid name that was asked for.
         taken: The names that the result must neither equal nor look like.
         is_vouched: Whether anyone but the node itself has signed the name.
     """
-    shapes = {name.translate(_LOOK_ALIKES) for name in taken}
+    taken_shapes = {name.translate(_LOOK_ALIKES) for name in taken}
     shape = asked.translate(_LOOK_ALIKES)
-    if is_vouched and shape not in shapes:
+    if is_vouched and shape not in taken_shapes:
         return asked
 
-    number = 2 if shape in shapes else 1
-    while f"{shape}{NUMBER_MARK}{number}" in shapes:
+    number = 2 if shape in taken_shapes else 1
+    while f"{shape}{NUMBER_MARK}{number}" in taken_shapes:
         number += 1
     return f"{asked}{NUMBER_MARK}{number}"
 

@@ -86,33 +86,35 @@ class Declaration:
     read_if: tuple[Condition, ...] = ()
     refused: Mapping[str, str] = field(default_factory=dict)
 
-    def describe(self, of: type) -> str:
-        """Return a text that says which values are allowed. ``of`` is the parameter's type."""
+    def describe(self, value_type: type) -> str:
+        """Return a text that says which values are allowed. ``value_type`` is the parameter's type."""
         if self.choices:
             return f"one of {', '.join(self.choices)}"
-        if of is bool:
+        if value_type is bool:
             return "true or false"
-        if of is int:
+        if value_type is int:
             return f"a whole number from {self.minimum} to {show_bound(int(self.maximum))}"
-        if of is float:
+        if value_type is float:
             return f"a number {'above' if self.above else 'of at least'} {self.minimum:g}"
-        if of is tuple:
+        if value_type is tuple:
             return "a list of texts"
         return "a text"
 
-    def allows(self, value: object, of: type) -> bool:
-        """Return whether a value has the type ``of`` and is within the range."""
+    def allows(self, value: object, value_type: type) -> bool:
+        """Return whether a value has the type ``value_type`` and is within the range."""
         if self.choices:
             return value in self.choices or (self.takes_plugin and parse_pinned(value) is not None)
 
         # Compare types exactly: isinstance() accepts a bool as an int, but the two have different encodings.
-        allowed_types = (int, float) if of is float else (of,)
-        if of is not object and type(value) not in allowed_types:
+        allowed_types = (int, float) if value_type is float else (value_type,)
+        if value_type is not object and type(value) not in allowed_types:
             return False
         if not isinstance(value, int | float):
             return True
 
-        maximum = sys.float_info.max if of is float else self.maximum  # the default of ``maximum`` is for integers only
+        maximum = (
+            sys.float_info.max if value_type is float else self.maximum
+        )  # the default of ``maximum`` is for integers only
         reaches_minimum = value > self.minimum if self.above else value >= self.minimum
         return reaches_minimum and value <= maximum
 
@@ -158,20 +160,20 @@ def validate_parameters(holder: Any, path: str = "") -> None:
     Raises:
         UsageError: A value is not allowed. The message names the field after ``path``, its range and its value.
     """
-    for item in fields(holder):
-        value = getattr(holder, item.name)
+    for parameter in fields(holder):
+        value = getattr(holder, parameter.name)
         if is_dataclass(value):
-            validate_parameters(value, f"{path}{item.name}.")
+            validate_parameters(value, f"{path}{parameter.name}.")
             continue
 
-        declared = item.metadata.get("declared")
-        is_unset = value is None and "None" in str(item.type)
-        if declared is None or is_unset:
+        declaration = parameter.metadata.get("declared")
+        is_unset = value is None and "None" in str(parameter.type)
+        if declaration is None or is_unset:
             continue
 
-        of = get_type(item)
-        if not declared.allows(value, of):
-            raise UsageError(f"{path}{item.name} must be {declared.describe(of)}, not {value!r}.")
+        value_type = get_type(parameter)
+        if not declaration.allows(value, value_type):
+            raise UsageError(f"{path}{parameter.name} must be {declaration.describe(value_type)}, not {value!r}.")
 
 
 def show_bound(number: int) -> str:

@@ -122,17 +122,18 @@ def call_rule(
     """
     function = get_function(name)
     try:
-        result, changed = function(context, state, owner or name)
+        result, new_state = function(context, state, owner or name)
     except Exception as error:  # a user's code may raise anything
         if isinstance(error, FlobcError) and not isinstance(error, UsageError):
             raise  # the node's own trouble, such as a worker that died during ``context.evaluate``
         raise build_rule_error(name, f"failed with {describe_origin(error)}") from error
 
-    if owner is not None and not state.startswith(changed):
+    # A rule that only borrows another rule's state must not change it.
+    if owner is not None and not state.startswith(new_state):
         raise build_rule_error(name, "changed the state, which a score can only read, because validators differ")
-    if owner is None and len(changed) > max_bytes:
-        raise build_rule_error(name, f"has a state of {len(changed):,} bytes, but the limit is {max_bytes:,}")
-    return result, changed
+    if owner is None and len(new_state) > max_bytes:
+        raise build_rule_error(name, f"has a state of {len(new_state):,} bytes, but the limit is {max_bytes:,}")
+    return result, new_state
 
 
 def build_rule_error(name: str, problem: str) -> UsageError:

@@ -75,15 +75,15 @@ def compute_score(params: ScoringParams, unit_loss: int, base: tuple[int, int], 
     candidate_loss, candidate_accuracy = candidate
 
     if params.metric == "accuracy":
-        raw = candidate_accuracy - base_accuracy
+        raw_score = candidate_accuracy - base_accuracy
     else:
         decrease = _limit(base_loss) - _limit(candidate_loss)
-        unit = max(abs(_limit(base_loss)), abs(_limit(unit_loss)), params.loss_floor)
-        raw = _round_ratio(SCORE_ONE * decrease, unit)
+        divisor = max(abs(_limit(base_loss)), abs(_limit(unit_loss)), params.loss_floor)
+        raw_score = _round_ratio(SCORE_ONE * decrease, divisor)
 
     step = params.score_step
     limit = SCORE_ONE // step * step
-    return max(-limit, min(limit, _round_ratio(raw, step) * step))
+    return max(-limit, min(limit, _round_ratio(raw_score, step) * step))
 
 
 def _limit(loss: int) -> int:

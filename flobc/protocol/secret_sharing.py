@@ -59,15 +59,18 @@ def combine_shares(shares: Mapping[int, bytes]) -> bytes:
 
 @functools.lru_cache(maxsize=64)  # all secrets of a round usually have the same holders
 def _compute_factors(holders: tuple[int, ...]) -> tuple[bytes, ...]:
-    """Return the value at 0 of each holder's Lagrange polynomial."""
+    """Return the factor of each holder's share in the secret: the value at 0 of its Lagrange polynomial.
+
+    For the holder x, this is the product of ``other / (other - x)`` over all other holders.
+    """
     points = [_to_scalar(holder) for holder in holders]
 
     factors = []
-    for own in points:
+    for holder_point in points:
         factor = _to_scalar(1)
-        for other in points:
-            if other != own:
-                factor = multiply(factor, multiply(other, invert(subtract(other, own))))
+        for other_point in points:
+            if other_point != holder_point:
+                factor = multiply(factor, multiply(other_point, invert(subtract(other_point, holder_point))))
         factors.append(factor)
     return tuple(factors)
 

@@ -111,24 +111,25 @@ def choose_target(arrivals_ms: Sequence[int], minimum: int, active: int, max_sta
 
     ``arrivals_ms`` contains, for each trainer of the last block, the time that its first update took to arrive. If it
     is empty, the round waits for all active trainers. The result is at least ``minimum``, so that a few very fast
-    trainers cannot close rounds alone.
+    trainers cannot close rounds alone. Among the allowed numbers, it is the one whose round has the greatest worth
+    (``compute_worth``) per unit of time.
     """
     if not arrivals_ms:
         return active
     times_ms = sorted(max(1, time_ms) for time_ms in arrivals_ms)
 
-    best = minimum
+    best_target = minimum
     best_worth = 0
     best_ms = 1
-    for waited_for in range(minimum, min(len(times_ms), active) + 1):
-        round_ms = times_ms[waited_for - 1]
+    for target in range(minimum, min(len(times_ms), active) + 1):
+        round_ms = times_ms[target - 1]
         worth = compute_worth(times_ms, round_ms, max_staleness)
         # Compare worth / time without division; on a tie the larger number wins.
         if worth * best_ms >= best_worth * round_ms:
-            best = waited_for
+            best_target = target
             best_worth = worth
             best_ms = round_ms
-    return best
+    return best_target
 
 
 def compute_worth(times_ms: Sequence[int], round_ms: int, max_staleness: int) -> int:
@@ -303,7 +304,11 @@ def get_target(params: SyncParams, view: RoundView) -> int | None:
 
 
 def ask_scheme(params: SyncParams, view: RoundView) -> tuple[int | None, bytes]:
-    """Return the result of ``get_target``, and the state that a plug-in keeps if the round closes now (SYNC-20).
+    """Ask the chain's synchronisation scheme for how many finished trainers the round waits (SYNC-20).
+
+    Returns:
+        This number, or None if the round closes only at a deadline. Also the state that a plug-in keeps if the round
+        closes now.
 
     Raises:
         UsageError: The plug-in is not allowed, fails, or returns no valid number.
@@ -312,9 +317,9 @@ def ask_scheme(params: SyncParams, view: RoundView) -> tuple[int | None, bytes]:
         return None, view.rule_state
 
     context = Context(params=params, active=view.active, arrivals_ms=view.arrivals_ms, **view.known)
-    shipped = get_scheme(params).get_target
-    if shipped is not None:
-        return shipped(context), b""
+    shipped_rule = get_scheme(params).get_target
+    if shipped_rule is not None:
+        return shipped_rule(context), b""
 
     target, state = call_rule(params.scheme, context, view.rule_state)
     if target is None:

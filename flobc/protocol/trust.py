@@ -186,9 +186,9 @@ def compute_shares(parts: Mapping[bytes, int], whole: int) -> dict[bytes, int]:
     shares = {key: part * whole // total for key, part in parts.items()}
     remainders = {key: part * whole % total for key, part in parts.items()}
 
-    missing = whole - sum(shares.values())
+    missing_units = whole - sum(shares.values())
     by_remainder = sorted(parts, key=lambda key: (-remainders[key], key))
-    for key in by_remainder[:missing]:
+    for key in by_remainder[:missing_units]:
         shares[key] += 1
     return shares
 
@@ -255,6 +255,9 @@ class Standing(NamedTuple):
 def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Sequence[Standing]) -> list[int]:
     """Return the size with which each of ``standings`` counts among the ``active`` trainers (AGG-W2).
 
+    By default, an agreed size counts in full. A claimed size counts at most as the lower median of all sizes, or as the
+    smallest agreed size. A size of 0 stands for none, and is replaced by this limit.
+
     More than half of the trainers reach the lower median, so a liar never counts for more than any of these. This is
     the weight truncation of Portnoy, Tirosh and Hendler (arXiv 2004.04986).
 
@@ -265,13 +268,13 @@ def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Seq
     if params.weight_by == "equal":
         return [1] * len(standings)
 
-    median = _find_median_size(active)
+    median_size = _find_median_size(active)
     if params.weight_by == "claims":
-        return [standing.num_examples or median for standing in standings]
+        return [standing.num_examples or median_size for standing in standings]
 
     # The median alone would not do: among three trainers, a huge claim makes the largest agreed size the median.
-    agreed = [standing.agreed for standing in active if standing.agreed]
-    limit = min([median, *agreed])
+    agreed_sizes = [standing.agreed for standing in active if standing.agreed]
+    limit = min([median_size, *agreed_sizes])
 
     sizes = []
     for standing in standings:
@@ -296,7 +299,8 @@ def compute_weights(
 ) -> tuple[int, ...]:
     """Return one integer weight per submitter, in the given order, in units of 2^-20 (AGG-W2 to AGG-W8).
 
-    A trainer's *mass* is its trust times its size. If all masses are 0, so are all weights.
+    A trainer's *mass* is its trust times its size. Its weight is its mass divided by the mass of all submitters, or by
+    a minimum share of the mass of all active trainers if that is larger. If all masses are 0, so are all weights.
 
     Args:
         params: The chain's params for weights.

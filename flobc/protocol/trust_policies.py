@@ -84,38 +84,44 @@ def apply_penalties(context: Context) -> dict[bytes, float]:
     These are multiplicative weights with a fixed share (Herbster and Warmuth, Machine Learning 32, 1998).
     """
     params = context.params
-    changed = {}
-    for trainer, result in _select_counted(context.updates).items():
+    new_trust = {}
+    for trainer, update in _select_counted(context.updates).items():
         entry = context.trainers[trainer]
-        if result.fault:
-            changed[trainer] = _penalise(params, entry)
+        if update.fault:
+            new_trust[trainer] = _penalise(params, entry)
             continue
 
-        counted = min(entry.trust_ppm, INITIAL_TRUST)
+        effective_trust_ppm = min(entry.trust_ppm, INITIAL_TRUST)
         # Near convergence the updates cancel, so about half of the honest gains are slightly negative for many rounds.
-        # Against this recovery, lasting evidence e < 0 settles at the trust floor / (floor - e), not at the floor.
-        recovery = params.floor * (INITIAL_TRUST - counted)
-        # A crowd on probation fills its share of the weight with any trust above the floor, so its harm counts in full.
-        unit = INITIAL_TRUST if entry.probation and result.evidence_ppm < 0 else counted
+        # Lost trust therefore recovers a little in each round. Under lasting evidence e < 0, the trust settles at
+        # floor / (floor - e), and not at the floor.
+        recovery = params.floor * (INITIAL_TRUST - effective_trust_ppm)
+        # Evidence usually acts in proportion to the trust. On probation, harm acts as at full trust, because many
+        # newcomers together fill the weight that probation allows with any trust above the floor.
+        evidence_scale = INITIAL_TRUST if entry.probation and update.evidence_ppm < 0 else effective_trust_ppm
 
-        trust = entry.trust_ppm + (result.evidence_ppm * unit + recovery) * EVIDENCE_RATE_PPM // PPM**2
-        changed[trainer] = trust / PPM
-    return changed
+        trust = entry.trust_ppm + (update.evidence_ppm * evidence_scale + recovery) * EVIDENCE_RATE_PPM // PPM**2
+        new_trust[trainer] = trust / PPM
+    return new_trust
 
 
 def _set_trust(params: TrustParams, entry: TrustEntry, trust: int, probation: int) -> TrustEntry:
     return TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
 
 
-def _count_down(params: TrustParams, entry: TrustEntry, result: Update | None) -> int:
-    """Return the probation after a round. A fault begins it, and an unused update begins it again (TRUST-21)."""
-    if result is None:
+def _count_down(params: TrustParams, entry: TrustEntry, update: Update | None) -> int:
+    """Return how many used updates a trainer still needs after this round to end its probation (TRUST-21).
+
+    A fault begins the probation. On probation, a used update counts down, and an unused one begins it again. ``update``
+    is the trainer's update that counts in this round, or None.
+    """
+    if update is None:
         return entry.probation
-    if result.fault:
+    if update.fault:
         return params.probation_rounds
     if not entry.probation:
         return 0
-    return entry.probation - 1 if result.used else params.probation_rounds
+    return entry.probation - 1 if update.used else params.probation_rounds
 
 
 def credit_members(context: Context) -> dict[bytes, float]:
@@ -125,22 +131,22 @@ def credit_members(context: Context) -> dict[bytes, float]:
     """
     params = context.params
     references = [Reference(*numbers) for numbers in context.state.get("references", ())]
-    counted = _select_counted(context.updates)
-    cohorts = _compute_cohorts(counted)
+    counted_updates = _select_counted(context.updates)
+    round_medians = _compute_cohorts(counted_updates)
 
-    changed = {}
+    new_trust = {}
     for trainer, entry in context.trainers.items():
-        result = counted.get(trainer)
-        if result is None:
-            changed[trainer] = _move(params, entry, credit=0)
-        elif result.fault:
-            changed[trainer] = _penalise(params, entry)
+        update = counted_updates.get(trainer)
+        if update is None:
+            new_trust[trainer] = _move(params, entry, credit=0)
+        elif update.fault:
+            new_trust[trainer] = _penalise(params, entry)
         else:
-            changed[trainer] = _move(params, entry, _compute_credit(params, references, cohorts, result))
+            new_trust[trainer] = _move(params, entry, _compute_credit(params, references, round_medians, update))
 
-    updated = _update_references(params, references, cohorts, context.round)
-    context.state["references"] = [astuple(reference) for reference in updated]
-    return changed
+    new_references = _update_references(params, references, round_medians, context.round)
+    context.state["references"] = [astuple(reference) for reference in new_references]
+    return new_trust
 
 
 def _add_scores(context: Context) -> dict[bytes, float]:
@@ -173,14 +179,14 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     trust = {trainer: min(state.entries[trainer].trust, maximum) for trainer in sorted(trainers)}
 
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
-    probation = sum(trust[trainer] for trainer in on_probation)
-    established = sum(trust.values()) - probation
+    probation_trust = sum(trust[trainer] for trainer in on_probation)
+    established_trust = sum(trust.values()) - probation_trust
 
     # For probation P and established trust E, P <= share * (P + E) means P <= E * share / (1 - share).
-    limit = established * params.probation_share_ppm // (PPM - params.probation_share_ppm)
-    if established and probation > limit:
+    limit = established_trust * params.probation_share_ppm // (PPM - params.probation_share_ppm)
+    if established_trust and probation_trust > limit:
         for trainer in on_probation:
-            trust[trainer] = trust[trainer] * limit // probation
+            trust[trainer] = trust[trainer] * limit // probation_trust
     return trust
 
 
@@ -222,22 +228,22 @@ def _compute_credit(
     return (distance * result.discount) >> _DISCOUNT_BITS
 
 
-def _get_reference(references: Sequence[Reference], cohorts: Mapping[int, Reference], result: Update) -> int:
-    """Return the score with which the score of ``result`` is compared (TRUST-14).
+def _get_reference(earlier_medians: Sequence[Reference], round_medians: Mapping[int, Reference], update: Update) -> int:
+    """Return the score with which the score of ``update`` is compared (TRUST-14).
 
     It is this round's median for the update's base. If too few updates have this base, it is the earlier median for the
     base, or else the median over all bases.
     """
-    cohort = cohorts[result.base_height]
-    if cohort.size >= _COHORT:
-        return cohort.median
+    round_median = round_medians[update.base_height]
+    if round_median.size >= _COHORT:
+        return round_median.median
 
-    for reference in references:
-        if reference.base_height == result.base_height and reference.size >= _COHORT:
+    for reference in earlier_medians:
+        if reference.base_height == update.base_height and reference.size >= _COHORT:
             return reference.median
 
     # Without any median to compare with, the credit is 0.
-    return _running_median(references) if references else result.score_ppm
+    return _running_median(earlier_medians) if earlier_medians else update.score_ppm
 
 
 def _running_median(references: Sequence[Reference]) -> int:
@@ -252,19 +258,19 @@ def _running_median(references: Sequence[Reference]) -> int:
 
 
 def _update_references(
-    params: TrustParams, references: Sequence[Reference], cohorts: Mapping[int, Reference], height: int
+    params: TrustParams, references: Sequence[Reference], round_medians: Mapping[int, Reference], height: int
 ) -> tuple[Reference, ...]:
     """Keep one median score for each recent base: the median of the round with the most updates from this base.
 
     On a tie, the earlier round's median is kept.
     """
     by_base = {reference.base_height: reference for reference in references}
-    for base_height, cohort in cohorts.items():
-        if base_height not in by_base or by_base[base_height].size < cohort.size:
-            by_base[base_height] = cohort
+    for base_height, round_median in round_medians.items():
+        if base_height not in by_base or by_base[base_height].size < round_median.size:
+            by_base[base_height] = round_median
 
-    expired = height - params.reference_window
-    return tuple(by_base[base_height] for base_height in sorted(by_base) if base_height > expired)
+    expired_height = height - params.reference_window
+    return tuple(by_base[base_height] for base_height in sorted(by_base) if base_height > expired_height)
 
 
 def _penalise(params: TrustParams, entry: Trainer) -> float:
@@ -297,14 +303,14 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
         newcomer = TrustEntry(max(params.floor, policy.newcomer_trust), params.probation_rounds, height)
         return replace(state, entries=build_entries({**state.entries, trainer: newcomer}))
 
-    trust, heights = _read_shares(state)
-    heights[trainer] = height
-    if policy.credit is _keep_equal:
-        return build_shares(dict.fromkeys(heights, 1), heights)
+    trust, admitted_heights = _read_shares(state)
+    admitted_heights[trainer] = height
+    if policy.credit is _keep_equal:  # the policy ``none``: all trainers have equal shares
+        return build_shares(dict.fromkeys(admitted_heights, 1), admitted_heights)
 
     # The new trainer gets a share of 1/N. The shares of all other trainers are scaled down in proportion.
-    share = TRUST_ONE // len(heights)
-    return build_shares({**compute_shares(trust, TRUST_ONE - share), trainer: share}, heights)
+    share = TRUST_ONE // len(admitted_heights)
+    return build_shares({**compute_shares(trust, TRUST_ONE - share), trainer: share}, admitted_heights)
 
 
 def admit_genesis(params: TrustParams, trainers: Sequence[bytes]) -> TrustState:
@@ -317,7 +323,7 @@ def admit_genesis(params: TrustParams, trainers: Sequence[bytes]) -> TrustState:
 
 
 def carry(
-    params: TrustParams, old: TrustParams, state: TrustState, trainers: Sequence[bytes], height: int
+    params: TrustParams, old_params: TrustParams, state: TrustState, trainers: Sequence[bytes], height: int
 ) -> TrustState:
     """Return the trust state after the block at ``height`` changed the params or the trainers (CHAIN-18).
 
@@ -326,34 +332,39 @@ def carry(
 
     Args:
         params: The new params.
-        old: The params under which ``state`` was computed.
+        old_params: The params under which ``state`` was computed.
         state: The trust after the block's round.
         trainers: All trainers of the new configuration.
         height: The block's height, at which new trainers are admitted.
     """
-    staying = {key: state.entries[key] for key in trainers if key in state.entries}
-    if params.policy != old.policy or not staying:
+    staying_entries = {key: state.entries[key] for key in trainers if key in state.entries}
+    if params.policy != old_params.policy or not staying_entries:
         return admit_genesis(params, trainers)
 
     if not get_policy(params).divides_whole:
-        limited = {
+        limited_entries = {
             key: _set_trust(params, entry, entry.trust, min(entry.probation, params.probation_rounds))
-            for key, entry in staying.items()
+            for key, entry in staying_entries.items()
         }
-        state = replace(state, entries=build_entries(limited))
-    elif len(staying) < len(state.entries):
-        trust, heights = _read_shares(TrustState(staying))
-        state = build_shares(trust, heights)
+        state = replace(state, entries=build_entries(limited_entries))
+    elif len(staying_entries) < len(
+        state.entries
+    ):  # trainers were removed, so the other shares are scaled up to a whole
+        trust, admitted_heights = _read_shares(TrustState(staying_entries))
+        state = build_shares(trust, admitted_heights)
 
-    for trainer in sorted(set(trainers).difference(staying)):
+    for trainer in sorted(set(trainers).difference(staying_entries)):
         state = admit(params, state, trainer, height)
     return state
 
 
 def credit(
-    params: TrustParams, state: TrustState, results: Sequence[Update], height: int, **known: object
+    params: TrustParams, state: TrustState, results: Sequence[Update], height: int, **context_values: object
 ) -> TrustState:
-    """Return the trust state after a round.
+    """Return the trust state after the chain's policy has rewarded and penalised the trainers of a round.
+
+    The policy's result is then scaled to shares of a whole, or else kept between the floor and the cap, with each
+    trainer's probation brought up to date.
 
     Args:
         params: The chain's params for trust.
@@ -361,7 +372,7 @@ def credit(
         results: The round's decided updates. ``flobc`` credits every update in this order. ``flobc_plus`` and
             ``penalty`` credit one update per trainer, and the order does not matter.
         height: The height of the round's block.
-        **known: What else the chain knows for the policy's context.
+        **context_values: What else the chain knows for the policy's context.
 
     Raises:
         LocalProtocolError: The trainer of a result is not admitted (TRUST-3).
@@ -370,31 +381,39 @@ def credit(
     _require_admitted(state, [result.trainer for result in results])
 
     trainers = Lazy(lambda: {key: Trainer(entry.trust, entry.probation) for key, entry in state.entries.items()})
-    known.setdefault("trainers", trainers)
-    changed, state = _ask_policy(params, state, round=height, updates=results, **known)
+    context_values.setdefault("trainers", trainers)
+    changed_trust, state = _ask_policy(params, state, round=height, updates=results, **context_values)
 
-    trust, heights = _read_shares(state)
-    trust |= {trainer: round(value * PPM) for trainer, value in changed.items()}
+    trust, admitted_heights = _read_shares(state)
+    trust |= {trainer: round(value * PPM) for trainer, value in changed_trust.items()}
     if get_policy(params).divides_whole:
-        return build_shares(trust, heights) if changed else state
+        return build_shares(trust, admitted_heights) if changed_trust else state
 
-    counted = _select_counted(results)
+    counted_updates = _select_counted(results)
     entries = dict(state.entries)
-    for key in changed.keys() | counted.keys():
-        probation = _count_down(params, entries[key], counted.get(key))
+    for key in changed_trust.keys() | counted_updates.keys():
+        probation = _count_down(params, entries[key], counted_updates.get(key))
         entries[key] = _set_trust(params, entries[key], trust[key], probation)
     return replace(state, entries=entries)
 
 
-def _ask_policy(params: TrustParams, trust: TrustState, **known: object) -> tuple[Mapping[bytes, float], TrustState]:
-    """Return a policy's result for a context of ``known``, and the state with what the policy keeps (TRUST-24)."""
-    shipped = get_policy(params).credit
-    if shipped is not None:
-        kept = {"references": [astuple(reference) for reference in trust.references]}
-        changed = shipped(Context(params=params, state=kept, **known))
-        return changed, replace(trust, references=tuple(Reference(*numbers) for numbers in kept["references"]))
+def _ask_policy(
+    params: TrustParams, trust: TrustState, **context_values: object
+) -> tuple[Mapping[bytes, float], TrustState]:
+    """Run the chain's trust policy, shipped or plug-in, on a context with the values ``context_values`` (TRUST-24).
 
-    result, rule_state = call_rule(params.policy, Context(params=params, **known), trust.rule_state)
+    Returns:
+        The new trust of the trainers whose trust changes, and ``trust`` with what the policy keeps for later rounds.
+    """
+    shipped_policy = get_policy(params).credit
+    if shipped_policy is not None:
+        policy_state = {"references": [astuple(reference) for reference in trust.references]}
+        changed_trust = shipped_policy(Context(params=params, state=policy_state, **context_values))
+        return changed_trust, replace(
+            trust, references=tuple(Reference(*numbers) for numbers in policy_state["references"])
+        )
+
+    result, rule_state = call_rule(params.policy, Context(params=params, **context_values), trust.rule_state)
     if not isinstance(result, Mapping) or not result.keys() <= trust.entries.keys():
         raise build_rule_error(params.policy, "did not return a dictionary whose keys are trainers")
     for value in result.values():

@@ -101,11 +101,11 @@ def validate_protection(params: ChainParams, validators: int | None = None) -> N
 
 def _list_masking_requirements(params: ChainParams, validators: int | None) -> Iterator[tuple[bool, str, str]]:
     """Yield each requirement of secure aggregation: whether it holds, how a user meets it, and its reason."""
-    unread = "nobody can read a single update"
-    yield params.scoring.mode == "none", "--scoring none", unread
-    yield params.trust.policy == "none", "--trust none", unread
-    yield params.aggregation.rule == "weighted_mean", "--aggregator weighted_mean", unread
-    yield not params.aggregation.norm_factor_ppm, "--norm-factor 0%", unread
+    updates_are_hidden = "nobody can read a single update"
+    yield params.scoring.mode == "none", "--scoring none", updates_are_hidden
+    yield params.trust.policy == "none", "--trust none", updates_are_hidden
+    yield params.aggregation.rule == "weighted_mean", "--aggregator weighted_mean", updates_are_hidden
+    yield not params.aggregation.norm_factor_ppm, "--norm-factor 0%", updates_are_hidden
 
     yield params.codec == "int16", "--codec int16", "masks need 16 bits for every weight"
     yield params.payloads == "open", "--no-encryption", "auditors must add up the masked updates"

@@ -83,17 +83,20 @@ def describe_protocol(version: int, release: str | None = None) -> str:
 
     ``release`` is the one that the data names. It counts only if this release cannot know better.
     """
-    own = f"this is {describe_software()} with protocol version {PROTOCOL_VERSION}"
+    this_software = f"this is {describe_software()} with protocol version {PROTOCOL_VERSION}"
     if is_unknown(version):
-        return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({own})"
+        return f"protocol version {version}, which is unknown and needs {_name_later(release)} ({this_software})"
 
-    needed = find_protocol_release(version)
-    if needed is not None:
-        return f"the old protocol version {version}, which needs FLoBC {needed} ({own})"
-    return f"the old protocol version {version}, which no release has, so it needs the source that wrote it ({own})"
+    needed_release = find_protocol_release(version)
+    if needed_release is not None:
+        return f"the old protocol version {version}, which needs FLoBC {needed_release} ({this_software})"
+    return (
+        f"the old protocol version {version}, which no release has, so it needs the source that wrote it "
+        f"({this_software})"
+    )
 
 
-def require_current(version: int, subject: str, release: str | None = None) -> None:
+def require_current_protocol(version: int, subject: str, release: str | None = None) -> None:
     """Check that some data has this release's protocol version.
 
     Args:

@@ -20,7 +20,7 @@ from flobc.protocol.versions import (
     has_other_version,
     is_current_protocol,
     is_unknown,
-    require_current,
+    require_current_protocol,
 )
 from flobc.study_proof.documents import require
 from flobc.study_proof.federation import UNSIGNED, Change
@@ -342,7 +342,7 @@ def decode_body(cls: type[Body], record: BoardRecord) -> Body:
     require(record.kind == cls.__name__, f"another record stands in the place of a {cls.__name__.lower()}")
     other = find_other_version(record)
     if other is not None:
-        require_current(other.version, "The study")
+        require_current_protocol(other.version, "The study")
 
     try:
         return decode(cls, record.body)

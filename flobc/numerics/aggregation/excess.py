@@ -37,28 +37,31 @@ _BLOCK = 1024
 """This many coordinates are handled at a time. This needs at most 24 KiB for each update."""
 
 
-def compute_excess(rows: UpdateRows, norms: Sequence[int], byzantine: int) -> list[int]:
-    """Return the excess of each row, in units of 2^-25 of an update's length.
+def compute_excess(rows: UpdateRows, norms: Sequence[int], num_byzantine: int) -> list[int]:
+    """Return the excess of each update, in units of 2^-25 of an update's length.
+
+    The excess measures how much of an update lies in trained coordinates that few other updates move. All updates are
+    scaled to the length 2^25 first. ``_sum_excess`` has the formula.
 
     Args:
         rows: The n updates.
         norms: The norm of each row, in 2^-24 (AGG-8).
-        byzantine: How many updates may be bad (f). It must be below n.
+        num_byzantine: How many updates may be bad (f). It must be below n.
     """
     scales = np.array([2 ** (NORM_BITS + _LENGTH_BITS) / norm if norm else 0.0 for norm in norms])  # (n,)
-    offset = (1 << _LENGTH_BITS) // (SMOOTHING * isqrt(rows.layout.trained))
+    smoothing = (1 << _LENGTH_BITS) // (SMOOTHING * isqrt(rows.layout.trained))
     totals = np.zeros(len(norms), np.int64)
     lock = threading.Lock()
 
     def add_part(index: int) -> None:
         start, stop = rows.source.parts[index]
-        trained = rows.layout.find_border(start, stop) - start
-        arrays = [array[:trained] for array in rows.source.read(index, rows.positions)]
+        num_trained = rows.layout.find_border(start, stop) - start
+        arrays = [array[:num_trained] for array in rows.source.read(index, rows.positions)]
 
-        for first in range(0, trained, _BLOCK):
+        for first in range(0, num_trained, _BLOCK):
             values = np.stack([array[first : first + _BLOCK] for array in arrays], axis=1, dtype=np.float64)  # (B, n)
             values *= scales
-            sums = _sum_excess(np.rint(values, out=values).astype(np.int64), byzantine, offset)
+            sums = _sum_excess(np.rint(values, out=values).astype(np.int64), num_byzantine, smoothing)
             with lock:
                 np.add(totals, sums, out=totals)
 
@@ -66,14 +69,23 @@ def compute_excess(rows: UpdateRows, norms: Sequence[int], byzantine: int) -> li
     return [int(total) for total in totals]
 
 
-def _sum_excess(values: Int64s, byzantine: int, offset: int) -> Int64s:
-    """Return the sum for each column of ``values`` (int64[B, n]), which is overwritten."""
-    np.abs(values, out=values)
-    usual = np.sort(values, axis=1)[:, [-1 - byzantine]]  # (B, 1)
+def _sum_excess(values: Int64s, num_byzantine: int, smoothing: int) -> Int64s:
+    """Return each update's excess, summed over a block of coordinates.
 
-    values -= TOLERANCE * usual
+    At one coordinate, the excess is ``max(|value| - TOLERANCE * usual, 0)^2 // (usual + smoothing)``. The usual
+    magnitude is the largest one among the updates after skipping ``num_byzantine`` of them.
+
+    Args:
+        values: B coordinates of n updates that were scaled to the same length, int64[B, n]. It is overwritten.
+        num_byzantine: The number of updates that may be bad.
+        smoothing: The term that keeps a coordinate with a tiny usual magnitude from dominating the sum.
+    """
+    np.abs(values, out=values)
+    usual_magnitudes = np.sort(values, axis=1)[:, [-1 - num_byzantine]]  # (B, 1)
+
+    values -= TOLERANCE * usual_magnitudes
     np.maximum(values, 0, out=values)
     values *= values
-    values //= usual + offset
+    values //= usual_magnitudes + smoothing
     sums: Int64s = values.sum(axis=0)
     return sums

@@ -56,21 +56,21 @@ def inner_products(rows: UpdateRows, norm: int) -> Gram:
 
     ``norm`` is the norm of the longest update. Each thread needs at most 24 KiB of extra memory per row.
     """
-    count = len(rows.positions)
+    num_rows = len(rows.positions)
     scale = get_scale(norm)
     lock = threading.Lock()
-    total = np.zeros((count, count))
+    total = np.zeros((num_rows, num_rows))
 
     def add_part(start: int, stop: int, addresses: Addresses) -> None:
-        reach = (start, min(stop, rows.layout.trained))
-        even = count + count % 2  # the compiled loop takes the rows in pairs
-        values = np.zeros((even, _BLOCK if count < _MANY_ROWS else _LARGE_BLOCK))
-        block_products = np.zeros((even, even))
+        coordinate_range = (start, min(stop, rows.layout.trained))
+        padded_rows = num_rows + num_rows % 2  # the compiled loop takes the rows in pairs
+        values = np.zeros((padded_rows, _BLOCK if num_rows < _MANY_ROWS else _LARGE_BLOCK))
+        block_products = np.zeros((padded_rows, padded_rows))
 
-        multiply = _multiply_few if count < _MANY_ROWS else _multiply_many
-        multiply(addresses.trained, rows.discounts, scale, reach, values, block_products)
+        multiply = _multiply_few if num_rows < _MANY_ROWS else _multiply_many
+        multiply(addresses.trained, rows.discounts, scale, coordinate_range, values, block_products)
         with lock:
-            np.add(total, block_products[:count, :count], out=total)
+            np.add(total, block_products[:num_rows, :num_rows], out=total)
 
     rows.for_each_part(add_part)
     return total.astype(np.int64)
@@ -80,12 +80,16 @@ def _multiply_many(
     addresses: Int64s,
     discounts: Int32s,
     scale: np.float32,
-    reach: tuple[int, int],
+    coordinate_range: tuple[int, int],
     values: Float64s,
     block_products: Float64s,
 ) -> None:
-    for start in range(*reach, _LARGE_BLOCK):
-        count = min(_LARGE_BLOCK, reach[1] - start)
+    """Add the rows' inner products over a range of coordinates to ``block_products``, with NumPy's matrix product.
+
+    The arguments are those of ``_multiply_few``.
+    """
+    for start in range(*coordinate_range, _LARGE_BLOCK):
+        count = min(_LARGE_BLOCK, coordinate_range[1] - start)
         _load(addresses, discounts, scale, (start, count), values)
         block_products += values[:, :count] @ values[:, :count].T
 
@@ -95,20 +99,26 @@ def _multiply_few(
     addresses: Int64s,
     discounts: Int32s,
     scale: np.float32,
-    reach: tuple[int, int],
+    coordinate_range: tuple[int, int],
     values: Float64s,
     block_products: Float64s,
 ) -> None:
-    """Add the inner products to ``block_products`` (float64[n, n]). ``values`` is memory for a block of all rows.
+    """Add the rows' inner products over a range of coordinates to ``block_products``, two rows by two at a time.
 
-    n is even. If the number of rows is odd, there is one more row of zeros.
+    Args:
+        addresses: The address of each update's row.
+        discounts: Each update's staleness discount, in 2^-16.
+        scale: The factor that converts coordinates to integer units.
+        coordinate_range: The first coordinate, and the one after the last.
+        values: Working memory for a block of coordinates of all rows, float64[n, block].
+        block_products: The sums, float64[n, n]. n is even: an odd number of rows is padded with a row of zeros.
     """
-    padded = len(block_products)
-    for start in range(reach[0], reach[1], _BLOCK):
-        count = min(_BLOCK, reach[1] - start)
+    padded_rows = len(block_products)
+    for start in range(coordinate_range[0], coordinate_range[1], _BLOCK):
+        count = min(_BLOCK, coordinate_range[1] - start)
         _load(addresses, discounts, scale, (start, count), values)
 
-        for i in range(0, padded, 2):
+        for i in range(0, padded_rows, 2):
             a = values[i]
             b = values[i + 1]
             for j in range(0, i + 2, 2):
@@ -131,7 +141,7 @@ def _multiply_few(
                 block_products[i + 1, j + 1] += bd
 
     # Only the lower triangle was computed.
-    for i in range(padded):
+    for i in range(padded_rows):
         for j in range(i):
             block_products[j, i] = block_products[i, j]
 
@@ -149,7 +159,7 @@ def _load(addresses: Int64s, discounts: Int32s, scale: np.float32, part: tuple[i
         discount = np.float64(discounts[i])
         for k in range(count):
             into[k] = np.float64(np.rint(row[k] * scale))
-        if discount != DISCOUNT_ONE:
+        if discount != DISCOUNT_ONE:  # 32768 is half of DISCOUNT_ONE, so this rounds to the nearest integer
             for k in range(count):
                 into[k] = np.floor((into[k] * discount + 32768.0) / DISCOUNT_ONE)
 
@@ -169,14 +179,14 @@ def find_geometric_median(products: Gram, weights: Sequence[int]) -> list[int]:
     one unit. This is algorithm 2 of Pillutla, Kakade and Harchaoui (arXiv 1912.13445).
     """
     shares = _normalise(weights)
-    exact = products.astype(object)
+    exact_products = products.astype(object)
 
     for _ in range(MEDIAN_STEPS):
         total = sum(shares)
-        distances = [max(total, distance) for distance in _measure(exact, shares, total)]
+        distances = [max(total, distance) for distance in _measure(exact_products, shares, total)]
         farthest = max(distances)
-        pulls = [weight * farthest * WEIGHT_ONE // near for weight, near in zip(weights, distances, strict=True)]
-        shares = _normalise(pulls)
+        new_weights = [weight * farthest * WEIGHT_ONE // near for weight, near in zip(weights, distances, strict=True)]
+        shares = _normalise(new_weights)
     return shares
 
 
@@ -190,17 +200,20 @@ def clip_to_center(products: Gram, weights: Sequence[int]) -> list[int]:
     and the center starts at the last round's aggregate.
     """
     shares = [0] * len(weights)
-    exact = products.astype(object)
-    mass = sum(weights) * _FULL
+    exact_products = products.astype(object)
+    total_weight = sum(weights) * _FULL
 
     for _ in range(CLIPPING_STEPS):
-        distances = _measure(exact, shares, WEIGHT_ONE)
+        distances = _measure(exact_products, shares, WEIGHT_ONE)
         radius = sorted(distances)[(len(distances) - 1) // 2]
         clips = [_FULL if distance <= radius else radius * _FULL // distance for distance in distances]
 
-        moves = [weight * clip for weight, clip in zip(weights, clips, strict=True)]
-        kept = mass - sum(moves)
-        shares = [(share * kept + WEIGHT_ONE * move) // mass for share, move in zip(shares, moves, strict=True)]
+        clipped_weights = [weight * clip for weight, clip in zip(weights, clips, strict=True)]
+        center_weight = total_weight - sum(clipped_weights)
+        shares = [
+            (share * center_weight + WEIGHT_ONE * clipped_weight) // total_weight
+            for share, clipped_weight in zip(shares, clipped_weights, strict=True)
+        ]
     return shares
 
 

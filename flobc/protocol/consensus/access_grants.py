@@ -16,25 +16,27 @@ from flobc.protocol.messages import Grant
 
 
 def apply_grant(state: ChainState, record: Grant) -> ChainState:
-    """Replace a validator's newest approval (PRIV-11).
+    """Store a validator's approval that an auditor may read some blocks. It replaces the previous one (PRIV-11).
 
     Raises:
         RemoteProtocolError: Updates are not encrypted, the number is not the next one, a block does not exist, or the
             auditor's key is not acceptable.
     """
     core = state.core
-    last = core.grants.get(record.validator)
-    number = 1 if last is None else last.number + 1
+    previous_grant = core.grants.get(record.validator)
+    next_number = 1 if previous_grant is None else previous_grant.number + 1
 
     require_encryption(state, "PRIV-11")
-    if record.number != number:
-        raise RemoteProtocolError("PRIV-11", f"approval {number} of this validator", f"number {record.number}")
+    if record.number != next_number:
+        raise RemoteProtocolError(
+            "PRIV-11", expected=f"approval {next_number} of this validator", actual=f"number {record.number}"
+        )
     if not 1 <= record.first <= record.last <= core.height:
         actual = f"blocks {record.first} to {record.last}"
-        raise RemoteProtocolError("PRIV-11", f"blocks from 1 to {core.height}", actual)
+        raise RemoteProtocolError("PRIV-11", expected=f"blocks from 1 to {core.height}", actual=actual)
     validate_public_key(record.auditor)
 
-    entry = GrantEntry(number, record.auditor, record.first, record.last)
+    entry = GrantEntry(next_number, record.auditor, record.first, record.last)
     return replace(state, core=replace(core, grants={**core.grants, record.validator: entry}))
 
 

@@ -37,33 +37,41 @@ def pack_votes(
         headers: The updates that the batch itself lists.
         votes: The validator's votes. Each is on one of ``headers``, or on a pending update.
     """
-    own_list = compute_list_digest(headers)
-    own_places = {header.update_id: place for place, header in enumerate(headers)}
+    batch_list = compute_list_digest(headers)
+    batch_places = {header.update_id: place for place, header in enumerate(headers)}
 
-    by_list: dict[bytes, dict[int, Vote]] = defaultdict(dict)
+    votes_by_list: dict[bytes, dict[int, Vote]] = defaultdict(dict)
     for vote in votes:
-        if vote.update in own_places:
-            by_list[own_list][own_places[vote.update]] = vote
+        if vote.update in batch_places:
+            votes_by_list[batch_list][batch_places[vote.update]] = vote
         else:
-            listed = pending[vote.update]
-            by_list[listed.update_list][listed.place] = vote
+            pending_update = pending[vote.update]
+            votes_by_list[pending_update.update_list][pending_update.place] = vote
 
-    return tuple(_build_ballot(update_list, by_place) for update_list, by_place in by_list.items())
+    return tuple(_build_ballot(update_list, by_place) for update_list, by_place in votes_by_list.items())
 
 
 def _build_ballot(update_list: bytes, votes: Mapping[int, Vote]) -> Ballot:
-    """Return the ballot for votes by place. Equal verdicts are stored once, and numbered from 1."""
-    numbers: dict[Verdict, int] = {}
+    """Return the ballot for one list of updates. ``votes`` are keyed by the update's index in that list.
+
+    Each distinct verdict is stored once, and numbered from 1. Each update gets one byte: the number of its verdict, or
+    0 if it has no vote.
+    """
+    verdict_numbers: dict[Verdict, int] = {}
     choices = bytearray(max(votes) + 1)
     for place, vote in votes.items():
         verdict = Verdict(vote.score, vote.fault, vote.elapsed_ms)
-        choices[place] = numbers.setdefault(verdict, len(numbers) + 1)
-    return Ballot(update_list, verdicts=tuple(numbers), choices=bytes(choices))
+        choices[place] = verdict_numbers.setdefault(verdict, len(verdict_numbers) + 1)
+    return Ballot(update_list, verdicts=tuple(verdict_numbers), choices=bytes(choices))
 
 
 def unpack_votes(pending: Mapping[bytes, PendingUpdate], batch: VoteBatch) -> Iterator[tuple[bytes, Verdict]]:
-    """Yield the id of each update that a batch votes on, with its verdict. The batch's own list comes first."""
-    ballots = {ballot.update_list: ballot for ballot in reversed(batch.ballots)}  # the first one on a list counts
+    """Yield the id of each update that a batch votes on, with its verdict.
+
+    The updates whose headers are in the batch itself come first, then the ``pending`` updates of earlier batches.
+    """
+    # If several ballots name the same list, the first counts. In reverse order, it overwrites the others.
+    ballots = {ballot.update_list: ballot for ballot in reversed(batch.ballots)}
 
     own_ballot = ballots.pop(compute_list_digest(batch.headers), None)
     if own_ballot is not None:
@@ -74,8 +82,8 @@ def unpack_votes(pending: Mapping[bytes, PendingUpdate], batch: VoteBatch) -> It
 
     if not ballots:
         return
-    for update, listed in pending.items():
-        ballot = ballots.get(listed.update_list)
-        verdict = None if ballot is None else ballot.get_verdict(listed.place)
+    for update_id, pending_update in pending.items():
+        ballot = ballots.get(pending_update.update_list)
+        verdict = None if ballot is None else ballot.get_verdict(pending_update.place)
         if verdict is not None:
-            yield update, verdict
+            yield update_id, verdict

@@ -47,7 +47,9 @@ def apply_masking_key(state: ChainState, record: MaskingKey) -> ChainState:
             the key is not acceptable.
     """
     if not is_announceable(state, record):
-        raise RemoteProtocolError("MASK-2", "a member's new key for secure aggregation", f"one at {record.height}")
+        raise RemoteProtocolError(
+            "MASK-2", expected="a member's new key for secure aggregation", actual=f"one at {record.height}"
+        )
     validate_public_key(record.key)
 
     entry = MaskingKeyEntry(record.key, record.height, record.num_examples)
@@ -61,32 +63,43 @@ def is_usable(cohort: Cohort, configuration: Configuration) -> bool:
 
 
 def needs_new_cohort(state: ChainState) -> bool:
-    """Return whether the open round closes without a step, because only the next cohort can make one (MASK-4)."""
+    """Return whether the open round must close without a step, so that a new cohort can be drawn (MASK-4).
+
+    The cohort fixes the masking keys of a round, and a member that restarts announces a new key. The round is given up
+    if the next cohort would be usable, and this one either lacks a trainer that it needs, or has too few validators
+    with unchanged keys to unmask the sum.
+    """
     core = state.core
     cohort = core.cohort
     if cohort is None:
         return False
 
-    with_new_key = {key for key, entry in core.masking_keys.items() if cohort.get_masking_key(key) != entry.key}
+    members_with_new_key = {key for key, entry in core.masking_keys.items() if cohort.get_masking_key(key) != entry.key}
     keyed_validators = core.masking_keys.keys() & state.validators
-    decided = state.round_view.decided_trainers
-    # An absent trainer may have to wait for some blocks before it returns. So each sign of its life counts.
-    alive = with_new_key.union(decided)
-    present = {key for key, entry in core.trainers.items() if key in alive or not entry.status.is_absent}
+    decided_trainers = state.round_view.decided_trainers
+    # An absent trainer may have to wait for some blocks before its status changes back. A new key or a decided update
+    # shows that it runs, so it counts as present here.
+    running_members = members_with_new_key.union(decided_trainers)
+    present_trainers = {
+        key for key, entry in core.trainers.items() if key in running_members or not entry.status.is_absent
+    }
 
-    minimum = state.params.sync.min_updates
-    is_next_usable = len(present & core.masking_keys.keys()) >= minimum and len(keyed_validators) >= state.quorum
+    min_updates = state.params.sync.min_updates
+    is_next_usable = (
+        len(present_trainers & core.masking_keys.keys()) >= min_updates and len(keyed_validators) >= state.quorum
+    )
     if not is_next_usable:
         return False
 
-    gains_needed_trainer = len(decided) < minimum and not with_new_key.isdisjoint(core.trainers)
-    can_still_unmask = len(keyed_validators - with_new_key) >= state.quorum
+    gains_needed_trainer = len(decided_trainers) < min_updates and not members_with_new_key.isdisjoint(core.trainers)
+    can_still_unmask = len(keyed_validators - members_with_new_key) >= state.quorum
     if can_still_unmask and not gains_needed_trainer:
         return False
 
     # Until its deadline, the round waits for the members that may still announce a key.
-    has_heard_from_all = len(keyed_validators) == len(state.validators) and present <= alive
-    return core.step > 0 or has_heard_from_all
+    has_heard_from_all = len(keyed_validators) == len(state.validators) and present_trainers <= running_members
+    is_past_deadline = core.step > 0
+    return is_past_deadline or has_heard_from_all
 
 
 def draw_cohort(core: CoreState, configuration: Configuration, body: Body) -> CoreState:
@@ -114,10 +127,15 @@ def draw_cohort(core: CoreState, configuration: Configuration, body: Body) -> Co
 
 
 def _compute_levels(params: ChainParams, core: CoreState, trainers: dict[bytes, MaskingKeyEntry]) -> dict[bytes, int]:
-    """Divide ``LEVELS`` among the trainers by their sizes. Masked chains have no trust, so it is 1 for all."""
-    agreed = get_agreed_sizes(params.weights)
+    """Return how many of the ``LEVELS`` quantisation levels each trainer gets: its share by weight, and at least one.
+
+    The weights follow from the sizes of the trainers' data. Masked chains keep no trust, so all trust is set to 1.
+    """
+    agreed_sizes = get_agreed_sizes(params.weights)
     standings = [
-        Standing(trust=1, num_examples=core.trainers[key].num_examples or entry.num_examples, agreed=agreed.get(key, 0))
+        Standing(
+            trust=1, num_examples=core.trainers[key].num_examples or entry.num_examples, agreed=agreed_sizes.get(key, 0)
+        )
         for key, entry in trainers.items()
     ]
     weights = compute_weights(params.weights, submitters=standings, active=standings)
@@ -125,12 +143,16 @@ def _compute_levels(params: ChainParams, core: CoreState, trainers: dict[bytes, 
 
 
 def _compute_exponents(exponents: tuple[int, ...], body: Body) -> tuple[int, ...]:
-    """Return the exponents of the next ranges (MASK-12)."""
+    """Return the exponents of the ranges within which the next round's masked updates are quantised (MASK-12).
+
+    Each exponent moves as the peak that the trainers reported for its range asks. If the round opened no sum, the
+    exponents stay. If the block takes no step, they can only fall.
+    """
     if body.unmasking is None:
         return exponents
 
     # Garbage must not widen the ranges, or honest updates would be rounded to noise after it has stopped.
-    has_step = any(item.is_aggregated for item in body.decisions)
+    has_step = any(decision.is_aggregated for decision in body.decisions)
 
     def follow(exponent: int, peak: int) -> int:
         change = decode_peak(peak) if has_step else min(decode_peak(peak), 0)

@@ -27,12 +27,16 @@ def apply_forget(state: ChainState, record: Forget) -> ChainState:
     core = state.core
     require_encryption(state, "PRIV-9")
     if not _is_trainer(core, record.member) and record.member not in state.validators:
-        raise RemoteProtocolError("PRIV-9", "a trainer or validator of this chain", record.member.hex()[:12])
+        raise RemoteProtocolError(
+            "PRIV-9", expected="a trainer or validator of this chain", actual=record.member.hex()[:12]
+        )
 
-    last = core.forgets.get(record.member)
-    minimum = 1 if last is None else last.before + 1
-    if not minimum <= record.before <= core.height + 1:
-        raise RemoteProtocolError("PRIV-9", f"a base height from {minimum} to {core.height + 1}", str(record.before))
+    previous_request = core.forgets.get(record.member)
+    min_height = 1 if previous_request is None else previous_request.before + 1
+    if not min_height <= record.before <= core.height + 1:
+        raise RemoteProtocolError(
+            "PRIV-9", expected=f"a base height from {min_height} to {core.height + 1}", actual=str(record.before)
+        )
 
     entry = ForgetEntry(record.before, number=_get_newest_request(core) + 1)
     return replace(state, core=replace(core, forgets={**core.forgets, record.member: entry}))
@@ -45,10 +49,12 @@ def apply_forgotten(state: ChainState, record: Forgotten) -> ChainState:
         RemoteProtocolError: There is no such request, or the validator has confirmed it before.
     """
     core = state.core
-    minimum = core.forgotten.get(record.validator, 0) + 1
-    newest = _get_newest_request(core)
-    if not minimum <= record.number <= newest:
-        raise RemoteProtocolError("PRIV-10", f"a request from {minimum} to {newest}", str(record.number))
+    first_unconfirmed = core.forgotten.get(record.validator, 0) + 1
+    newest_request = _get_newest_request(core)
+    if not first_unconfirmed <= record.number <= newest_request:
+        raise RemoteProtocolError(
+            "PRIV-10", expected=f"a request from {first_unconfirmed} to {newest_request}", actual=str(record.number)
+        )
 
     return replace(state, core=replace(core, forgotten={**core.forgotten, record.validator: record.number}))
 
@@ -63,8 +69,8 @@ def get_forgotten_before(state: ChainState, member: bytes) -> int:
 
     For a validator, this is the height below which all updates must be forgotten.
     """
-    own = state.core.forgets.get(member) if _is_trainer(state.core, member) else None
-    return max(0 if own is None else own.before, get_agreed_height(state))
+    own_request = state.core.forgets.get(member) if _is_trainer(state.core, member) else None
+    return max(0 if own_request is None else own_request.before, get_agreed_height(state))
 
 
 def _is_trainer(core: CoreState, key: bytes) -> bool:
@@ -95,29 +101,36 @@ def count_forgetting(core: CoreState) -> tuple[int, int]:
 
 
 def get_settled_before(state: ChainState, validator: bytes) -> int:
-    """Return the base height below which no update is in use, and this validator has no reading key any more."""
+    """Return the base height below which this validator can forget updates; 0 if it has announced no reading key.
+
+    Below this height, no round uses an update any more, and the validator no longer has the key that decrypts it.
+    """
     entries = state.core.reading_keys.get(validator, ())
     if not entries:
         return 0
 
     # The closed round may still wait for its certificate. Its updates were allowed one block earlier.
-    oldest = get_oldest_base(state.params.sync, max(0, state.core.height - 1))
-    return min(entries[0].from_height, oldest)
+    oldest_base = get_oldest_base(state.params.sync, max(0, state.core.height - 1))
+    return min(entries[0].from_height, oldest_base)
 
 
 def find_due_request(state: ChainState, validator: bytes) -> int:
-    """Return the number up to which this validator can carry out all requests now; 0 if there is none (PRIV-10)."""
+    """Return the highest number up to which this validator can carry out all requests to forget updates (PRIV-10).
+
+    A request must wait while it covers updates that are still in use or readable. The result is 0 if there is no
+    request, or if the first one must wait.
+    """
     core = state.core
     if not core.forgets:  # this runs after every record
         return 0
 
-    settled = get_settled_before(state, validator)
-    agreed = get_agreed_height(state)
-    waiting = []
+    settled_height = get_settled_before(state, validator)
+    agreed_height = get_agreed_height(state)
+    waiting_requests = []
     for member, entry in core.forgets.items():
         # A validator's request takes effect only as far as a quorum agrees.
-        before = entry.before if _is_trainer(core, member) else min(entry.before, agreed)
-        if before > settled:
-            waiting.append(entry.number)
+        requested_height = entry.before if _is_trainer(core, member) else min(entry.before, agreed_height)
+        if requested_height > settled_height:
+            waiting_requests.append(entry.number)
 
-    return min(waiting) - 1 if waiting else _get_newest_request(core)
+    return min(waiting_requests) - 1 if waiting_requests else _get_newest_request(core)

@@ -39,25 +39,32 @@ def _validate_invitation(state: ChainState, join: Join) -> Invitation:
     """Return the invitation of a join, after checking that it is genuine, still valid, and the trainer's to use."""
     invitation = join.invitation
     if invitation is None:
-        raise RemoteProtocolError("CHAIN-9", "an invitation", "none")
+        raise RemoteProtocolError("CHAIN-9", expected="an invitation", actual="none")
     is_for_chain = invitation.operator == state.params.admission.operator and invitation.chain == state.chain
     if not is_for_chain or not verify_message(invitation):
-        raise RemoteProtocolError("CHAIN-9", "an invitation signed by this chain's operator", "another")
+        raise RemoteProtocolError("CHAIN-9", expected="an invitation signed by this chain's operator", actual="another")
 
     if state.core.height >= invitation.expires_height:
-        raise RemoteProtocolError("CHAIN-9", f"a height below {invitation.expires_height}", str(state.core.height))
-    used = state.core.invitations.get(invitation.invite_key, 0)
-    if used >= invitation.max_joins:
-        raise RemoteProtocolError("CHAIN-9", f"at most {invitation.max_joins} joins", f"{used} before this one")
+        raise RemoteProtocolError(
+            "CHAIN-9", expected=f"a height below {invitation.expires_height}", actual=str(state.core.height)
+        )
+    num_uses = state.core.invitations.get(invitation.invite_key, 0)
+    if num_uses >= invitation.max_joins:
+        raise RemoteProtocolError(
+            "CHAIN-9", expected=f"at most {invitation.max_joins} joins", actual=f"{num_uses} before this one"
+        )
 
     message = countersigning_bytes(state.chain, join.trainer, invitation.invite_key, join.name)
     if not verify_signature(invitation.invite_key, message, join.countersignature):
-        raise RemoteProtocolError("CHAIN-9", "the invitation key's countersignature", "another")
+        raise RemoteProtocolError("CHAIN-9", expected="the invitation key's countersignature", actual="another")
     return invitation
 
 
 def _get_trainer_limit(state: ChainState) -> int:
-    """Return how many trainers may have joined, so that a scheduled plan still keeps its own limit (CHAIN-9)."""
+    """Return the largest number of trainers that joins may bring the chain to (CHAIN-9).
+
+    If a plan is scheduled, the trainers must also fit the plan's limit after it has admitted and removed its own.
+    """
     limit = state.params.admission.max_trainers
     if state.core.scheduled is None:
         return limit
@@ -78,20 +85,23 @@ def _validate_newcomer(state: ChainState, join: Join) -> None:
 
     validate_public_key(join.trainer)
     if join.trainer in core.trainers or join.trainer in state.validators or join.trainer in state.incoming:
-        raise RemoteProtocolError("CHAIN-9", "a key that is not a member yet", join.trainer.hex()[:12])
+        raise RemoteProtocolError("CHAIN-9", expected="a key that is not a member yet", actual=join.trainer.hex()[:12])
     if join.trainer in core.removed:
-        raise RemoteProtocolError("CHAIN-9", "a trainer that no plan has removed", join.trainer.hex()[:12])
+        raise RemoteProtocolError(
+            "CHAIN-9", expected="a trainer that no plan has removed", actual=join.trainer.hex()[:12]
+        )
     if not is_valid_name(join.name):
-        raise RemoteProtocolError("CHAIN-50", "a valid name", "another")
+        raise RemoteProtocolError("CHAIN-50", expected="a valid name", actual="another")
 
     if not count_free_places(state):
+        trainer_limit = _get_trainer_limit(state)
         raise RemoteProtocolError(
             "CHAIN-9",
-            f"below {_get_trainer_limit(state)} trainers and {admission.max_joins_per_block} joins in this block",
-            f"{len(core.trainers)} trainers and {core.joins} joins",
+            expected=f"below {trainer_limit} trainers and {admission.max_joins_per_block} joins in this block",
+            actual=f"{len(core.trainers)} trainers and {core.joins} joins",
         )
     if admission.mode == "allowlist":
-        raise RemoteProtocolError("CHAIN-9", "a trainer of the genesis", join.trainer.hex()[:12])
+        raise RemoteProtocolError("CHAIN-9", expected="a trainer of the genesis", actual=join.trainer.hex()[:12])
 
 
 def apply_join(state: ChainState, join: Join) -> ChainState:
@@ -111,6 +121,7 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
         invitations = {**invitations, invite_key: invitations.get(invite_key, 0) + 1}
 
     names = get_names(state.genesis, core)
+    # A key that already has a name keeps it.
     name = names.get(join.trainer) or choose_name(join.name, names.values(), is_vouched=is_invited)
 
     core = replace(
@@ -159,11 +170,13 @@ def apply_evidence(state: ChainState, evidence: Evidence) -> ChainState:
     second = decode_record(evidence.second)
 
     if evidence.first >= evidence.second:
-        raise RemoteProtocolError("CHAIN-12", "the two records in ascending order", "another order")
+        raise RemoteProtocolError("CHAIN-12", expected="the two records in ascending order", actual="another order")
     if not (isinstance(first, UpdateHeader | Seal) and isinstance(second, UpdateHeader | Seal)):
-        raise RemoteProtocolError("CHAIN-12", "two update headers or two seals", type(first).__name__)
+        raise RemoteProtocolError("CHAIN-12", expected="two update headers or two seals", actual=type(first).__name__)
     if first.chain != state.chain or not is_equivocation(first, second):
-        raise RemoteProtocolError("CHAIN-12", "two signed records that conflict", "two records that do not conflict")
+        raise RemoteProtocolError(
+            "CHAIN-12", expected="two signed records that conflict", actual="two records that do not conflict"
+        )
 
     if isinstance(first, Seal):
         return _mute_validator(state, first.validator, evidence)
@@ -171,9 +184,12 @@ def apply_evidence(state: ChainState, evidence: Evidence) -> ChainState:
 
 
 def _mute_validator(state: ChainState, validator: bytes, evidence: Evidence) -> ChainState:
+    """Return the state in which a validator that equivocated has no vote, and the evidence goes into the next block."""
     core = state.core
     if validator not in state.validators or validator in core.muted:
-        raise RemoteProtocolError("CHAIN-12", "a validator that was not convicted before", validator.hex()[:12])
+        raise RemoteProtocolError(
+            "CHAIN-12", expected="a validator that was not convicted before", actual=validator.hex()[:12]
+        )
 
     muted = tuple(sorted((*core.muted, validator)))
     state = replace(state, core=replace(core, muted=muted, evidence=(*core.evidence, evidence)))
@@ -185,24 +201,36 @@ def _mute_validator(state: ChainState, validator: bytes, evidence: Evidence) -> 
 
 
 def _convict_trainer(state: ChainState, header: UpdateHeader, evidence: Evidence) -> ChainState:
+    """Return the state in which the trainer of ``header`` is convicted of equivocation, and that update is dropped.
+
+    The evidence goes into the next block. The trainer loses trust only when the round closes.
+    """
     core = state.core
     identity = build_identity_key(header)
-    known = core.known.get(identity)
+    known_header = core.known.get(identity)
 
     if header.trainer not in core.trainers or not is_in_window(state, header.base_height):
-        raise RemoteProtocolError("CHAIN-12", "a member's update within the staleness window", "another update")
+        raise RemoteProtocolError(
+            "CHAIN-12", expected="a member's update within the staleness window", actual="another update"
+        )
     # One conviction per round is enough, and it bounds how much evidence one key can add to a block.
-    if header.trainer in core.convicted or (known is not None and known.convicted):
-        raise RemoteProtocolError("CHAIN-12", "a conflict that was not punished before", "one that was")
+    if header.trainer in core.convicted or (known_header is not None and known_header.convicted):
+        raise RemoteProtocolError("CHAIN-12", expected="a conflict that was not punished before", actual="one that was")
 
-    # The identity becomes known even if the log has neither header, so that neither can be listed later.
-    if known is None:
-        known = KnownHeader(header.update_id, header.trainer, header.base_height, header.payload_root, core.position)
+    # Record the identity even if the log has neither of the conflicting headers, so that neither can be listed later.
+    if known_header is None:
+        known_header = KnownHeader(
+            header.update_id, header.trainer, header.base_height, header.payload_root, core.position
+        )
 
     core = replace(
         core,
-        pending={update: item for update, item in core.pending.items() if build_identity_key(item.header) != identity},
-        known={**core.known, identity: replace(known, convicted=True)},
+        pending={
+            update_id: pending_update
+            for update_id, pending_update in core.pending.items()
+            if build_identity_key(pending_update.header) != identity
+        },
+        known={**core.known, identity: replace(known_header, convicted=True)},
         evidence=(*core.evidence, evidence),
         convicted=tuple(sorted((*core.convicted, header.trainer))),
     )

@@ -32,7 +32,9 @@ def require_encryption(state: ChainState, rule: str) -> None:
         RemoteProtocolError: They are not. The error names ``rule``.
     """
     if state.params.payloads != "encrypted":
-        raise RemoteProtocolError(rule, "a chain with encrypted updates", "one whose updates anyone can read")
+        raise RemoteProtocolError(
+            rule, expected="a chain with encrypted updates", actual="one whose updates anyone can read"
+        )
 
 
 def get_recipients(state: ChainState, base_height: int) -> tuple[bytes, ...]:
@@ -71,23 +73,32 @@ def apply_reading_key(state: ChainState, record: ReadingKey) -> ChainState:
             the validator announces too many keys.
     """
     core = state.core
-    entries = core.reading_keys.get(record.validator, ())
-    number = get_next_number(state, record.validator)
+    announced_keys = core.reading_keys.get(record.validator, ())
+    next_number = get_next_number(state, record.validator)
 
     require_encryption(state, "PRIV-6")
-    if record.number != number:
-        raise RemoteProtocolError("PRIV-6", f"reading key {number} of this validator", f"number {record.number}")
-    has_announced_this_round = bool(entries) and entries[-1].from_height > core.height
-    if len(entries) >= MAX_READING_KEYS or has_announced_this_round:
-        raise RemoteProtocolError("PRIV-6", f"one reading key per block and {MAX_READING_KEYS} at a time", "one more")
+    if record.number != next_number:
+        raise RemoteProtocolError(
+            "PRIV-6", expected=f"reading key {next_number} of this validator", actual=f"number {record.number}"
+        )
+    has_announced_this_round = bool(announced_keys) and announced_keys[-1].from_height > core.height
+    if len(announced_keys) >= MAX_READING_KEYS or has_announced_this_round:
+        raise RemoteProtocolError(
+            "PRIV-6", expected=f"one reading key per block and {MAX_READING_KEYS} at a time", actual="one more"
+        )
     validate_public_key(record.key)
 
-    entry = ReadingKeyEntry(number, record.key, from_height=core.height + 1)
-    return replace(state, core=replace(core, reading_keys={**core.reading_keys, record.validator: (*entries, entry)}))
+    entry = ReadingKeyEntry(next_number, record.key, from_height=core.height + 1)
+    return replace(
+        state, core=replace(core, reading_keys={**core.reading_keys, record.validator: (*announced_keys, entry)})
+    )
 
 
 def update_recipients(state: ChainState, core: CoreState, validators: tuple[bytes, ...]) -> CoreState:
-    """Return ``core`` with the recipients for its own height, and without what no update can need any more (PRIV-7).
+    """Return ``core`` with the validators for which the next round's updates are encrypted (PRIV-7).
+
+    These *recipients* are the next round's validators and those of a scheduled plan. Lists of recipients and reading
+    keys that no update can need any more are dropped.
 
     Args:
         state: The state in which a round closes.
@@ -98,8 +109,8 @@ def update_recipients(state: ChainState, core: CoreState, validators: tuple[byte
     oldest_base = get_oldest_base(state.params.sync, state.core.height)
     recipients = _drop_replaced_recipients(core.recipients, oldest_base)
 
-    planned = () if core.scheduled is None else core.scheduled.plan.configuration.validators
-    next_recipients = tuple(sorted({*validators, *planned}))
+    planned_validators = () if core.scheduled is None else core.scheduled.plan.configuration.validators
+    next_recipients = tuple(sorted({*validators, *planned_validators}))
     if recipients[max(recipients)] != next_recipients:
         recipients[core.height] = next_recipients
 

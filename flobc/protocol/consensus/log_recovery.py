@@ -21,7 +21,7 @@ from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError, VerificationError
 from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations
-from flobc.protocol.certificates import extend, require_chain, require_quorum
+from flobc.protocol.certificates import require_chain, require_quorum, verify_certified_headers
 from flobc.protocol.consensus.state import ChainState, build_closed_state, decode_state
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import Ready, RecoveryPiece, Seal
@@ -68,7 +68,7 @@ def split_round(chain: bytes, validator: bytes, locked: LockedRound) -> list[Rec
     starts = range(0, len(data), PIECE_BYTES)
     height = locked.header.height
     return [
-        RecoveryPiece(chain, validator, height, index, len(starts), data[start : start + PIECE_BYTES])
+        RecoveryPiece(chain, validator, height, index, count=len(starts), data=data[start : start + PIECE_BYTES])
         for index, start in enumerate(starts)
     ]
 
@@ -94,22 +94,32 @@ def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
             proved.
     """
     if piece.height <= state.height:
-        raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
+        raise RemoteProtocolError(
+            "CHAIN-21", expected="a round that the log has not reached", actual=f"height {piece.height}"
+        )
 
-    # With piece 0, a sender starts again.
-    earlier = state.recovery.get(piece.validator, ()) if piece.index else ()
-    if piece.index != len(earlier) or not piece.index < piece.count <= MAX_PIECES:
-        raise RemoteProtocolError("CHAIN-21", f"piece {len(earlier)}", f"piece {piece.index} of {piece.count}")
-    pieces = (*earlier, piece.data)
+    # With piece 0, a sender starts again, and its earlier pieces are discarded.
+    earlier_pieces = state.recovery.get(piece.validator, ()) if piece.index > 0 else ()
+    if piece.index != len(earlier_pieces) or not piece.index < piece.count <= MAX_PIECES:
+        raise RemoteProtocolError(
+            "CHAIN-21", expected=f"piece {len(earlier_pieces)}", actual=f"piece {piece.index} of {piece.count}"
+        )
+    pieces = (*earlier_pieces, piece.data)
 
     if len(pieces) == piece.count:
         try:
             return _continue_from(state, piece, decode(LockedRound, b"".join(pieces)))
         except VerificationError as error:
-            raise RemoteProtocolError("CHAIN-21", "a round that a quorum has locked", str(error)) from error
+            raise RemoteProtocolError(
+                "CHAIN-21", expected="a round that a quorum has locked", actual=str(error)
+            ) from error
 
-    if len(piece.data) != PIECE_BYTES or state.recovery.get(piece.validator) == pieces:
-        raise RemoteProtocolError("CHAIN-21", f"a new piece of {PIECE_BYTES} bytes", f"{len(piece.data)} bytes")
+    # Only the last piece may be short.
+    is_repeated = state.recovery.get(piece.validator) == pieces
+    if len(piece.data) != PIECE_BYTES or is_repeated:
+        raise RemoteProtocolError(
+            "CHAIN-21", expected=f"a new piece of {PIECE_BYTES} bytes", actual=f"{len(piece.data)} bytes"
+        )
     return _store_pieces(state, piece.validator, pieces)
 
 
@@ -125,28 +135,52 @@ def _store_pieces(state: ChainState, sender: bytes, pieces: tuple[bytes, ...]) -
 
 
 def _continue_from(state: ChainState, piece: RecoveryPiece, locked: LockedRound) -> ChainState:
-    """Check the proof of a complete round, and return the state right after this round closed."""
+    """Verify a locked round whose pieces have all arrived, and return the state right after this round closed.
+
+    Args:
+        state: The state of the log that lacks the round.
+        piece: The last piece, which names the sender and the height.
+        locked: The round that was decoded from the pieces.
+
+    Raises:
+        VerificationError: Quorums have not signed the round and the reconfigurations before it, or its parent or body
+            does not match its header.
+        RemoteProtocolError: The log has already reached the round, the sender may not write it, or its body or core
+            state is invalid.
+    """
     header = locked.header
     genesis = state.genesis
 
-    certified = list(locked.reconfigurations)
-    if header.height > 1:  # the genesis has no certificate
-        certified.append(locked.parent)
-    # What the log has shown stays known. So validators that have left cannot appoint others.
-    known = extend(genesis, state.chain, state.reconfigurations, certified)
+    certified_headers = list(locked.reconfigurations)
+    if header.height > 1:  # the parent of block 1 is the genesis, which has no certificate
+        certified_headers.append(locked.parent)
+    # Verification starts from the reconfigurations that this log has already shown, not from the genesis. Otherwise
+    # validators that have since been removed could sign another history, in which they appoint others.
+    reconfigurations = verify_certified_headers(genesis, state.chain, state.reconfigurations, certified_headers)
 
     require_chain(state.chain, header, header.height)
-    require_quorum(genesis, known, header, locked.readys)
+    require_quorum(genesis, reconfigurations, header, locked.readys)
     if locked.certificate:
-        require_quorum(genesis, known, header, locked.certificate)
+        require_quorum(genesis, reconfigurations, header, locked.certificate)
 
     if not is_behind(state, locked):
-        raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
+        raise RemoteProtocolError(
+            "CHAIN-21", expected="a round that the log has not reached", actual=f"height {piece.height}"
+        )
     if header.height != piece.height or piece.validator not in locked.senders:
-        raise RemoteProtocolError("CHAIN-21", f"round {piece.height} from one of its validators", "another")
+        raise RemoteProtocolError(
+            "CHAIN-21", expected=f"round {piece.height} from one of its validators", actual="another"
+        )
 
     block = Block(header, certificate=(), body=decode(Body, locked.body))
-    recovered = build_closed_state(genesis, known, locked.parent, block, decode_state(locked.core, header.state))
-    if state.closed is not None and recovered.closed is not None and state.closed.template == recovered.closed.template:
-        raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", "the closed round")
+    core = decode_state(locked.core, header.state)
+    recovered = build_closed_state(genesis, reconfigurations, locked.parent, block, core)
+
+    has_closed_same_round = (
+        state.closed is not None and recovered.closed is not None and state.closed.template == recovered.closed.template
+    )
+    if has_closed_same_round:
+        raise RemoteProtocolError(
+            "CHAIN-21", expected="a round that the log has not reached", actual="the closed round"
+        )
     return recovered

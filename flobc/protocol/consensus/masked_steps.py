@@ -24,56 +24,83 @@ CEILING_DIVISOR = 8
 """A validator gives up at most its progress divided by this number. Learning two new digits took a 15th (ADR 71)."""
 
 
-def is_masked_step_refused(state: ChainState, done: ScoringPass, recent: RecentLosses, *, is_regression: bool) -> bool:
-    """Return whether validators object to the model of a pass. ``is_regression`` is the answer of JOINT-8."""
-    if not state.params.scoring.max_regression_ppm or _lowers_total_loss(state, done):
+def is_masked_step_refused(
+    state: ChainState, finished_pass: ScoringPass, recent_losses: RecentLosses, *, is_regression: bool
+) -> bool:
+    """Return whether the validators' losses refuse the model that a sum of masked updates gives (MASK-14).
+
+    A step that lowers the total of their losses is never refused, nor is any step if the backstop is turned off.
+
+    Args:
+        state: The state in which the pass ended.
+        finished_pass: The finished scoring pass, with each validator's measurement of the model.
+        recent_losses: Each validator's losses of the last parent models.
+        is_regression: Whether the rule for unmasked updates (JOINT-8) refuses the model.
+    """
+    if not state.params.scoring.max_regression_ppm or _lowers_total_loss(state, finished_pass):
         return False
-    return is_regression or done.backstop is Backstop.SHORT_STEP or _exceeds_total_limit(state, done, recent)
-
-
-def _exceeds_total_limit(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:
-    """Return whether a model's total loss is above the total of the limits. No d validators can cause this alone."""
-    has_statistics = state.genesis.model.has_statistics
-    excesses = sorted(
-        read_loss(own.model) - compute_limit(state.params.scoring, recent[key], has_statistics=has_statistics)
-        for key, own in done.measurements.items()
+    return (
+        is_regression
+        or finished_pass.backstop is Backstop.SHORT_STEP
+        or _exceeds_total_limit(state, finished_pass, recent_losses)
     )
 
-    # The d largest excesses may be lies, so they count only as much as the next one.
-    doubted = count_doubted(len(state.validators))
-    believed = excesses[-(doubted + 1)]
-    return sum(min(excess, believed) for excess in excesses) > 0
+
+def _exceeds_total_limit(state: ChainState, finished_pass: ScoringPass, recent_losses: RecentLosses) -> bool:
+    """Return whether the sum of the validators' losses of a model is above the sum of their limits (JOINT-8).
+
+    A few validators may lie (``count_doubted``). They cannot cause this result alone.
+    """
+    has_statistics = state.genesis.model.has_statistics
+    excesses = sorted(
+        read_loss(measurement.model)
+        - compute_limit(state.params.scoring, recent_losses[key], has_statistics=has_statistics)
+        for key, measurement in finished_pass.measurements.items()
+    )
+
+    # The largest excesses may be lies, so each counts only as much as the largest one that is not doubted.
+    num_doubted = count_doubted(len(state.validators))
+    largest_believed = excesses[-(num_doubted + 1)]
+    return sum(min(excess, largest_believed) for excess in excesses) > 0
 
 
-def _lowers_total_loss(state: ChainState, done: ScoringPass) -> bool:
-    """Return whether a model's total loss is at most the parent's, at a price that all but d validators accept."""
-    share_ppm = 0 if done.backstop is Backstop.SHORT_STEP else state.params.scoring.lone_validator_ppm
+def _lowers_total_loss(state: ChainState, finished_pass: ScoringPass) -> bool:
+    """Return whether a model does not raise the sum of the validators' losses, and costs few of them too much.
+
+    A validator objects if its loss rises above both the parent model's loss and its *ceiling*: its lowest loss so far,
+    plus a share of its progress over a constant prediction. A short step gets no such share. Only as many validators as
+    may lie (``count_doubted``) may object, and more than that must approve.
+    """
+    share_ppm = 0 if finished_pass.backstop is Backstop.SHORT_STEP else state.params.scoring.lone_validator_ppm
 
     total_change = 0
     objections = 0
-    for key, own in done.measurements.items():
-        parent_loss = read_loss(own.parent)
-        model_loss = read_loss(own.model)
+    for validator, measurement in finished_pass.measurements.items():
+        parent_loss = read_loss(measurement.parent)
+        model_loss = read_loss(measurement.model)
         total_change += model_loss - parent_loss
 
-        lowest_loss = min(parent_loss, read_loss(state.core.lowest_losses.get(key, own.parent)))
-        progress = read_loss(own.constant) - lowest_loss
+        lowest_loss = min(parent_loss, read_loss(state.core.lowest_losses.get(validator, measurement.parent)))
+        progress = read_loss(measurement.constant) - lowest_loss
         ceiling = lowest_loss + progress * share_ppm // (CEILING_DIVISOR * PPM)
         if model_loss > parent_loss and model_loss > ceiling:
             objections += 1
 
-    approvals = len(done.measurements) - objections
-    doubted = count_doubted(len(state.validators))
-    return total_change <= 0 and objections <= doubted and approvals > doubted
+    approvals = len(finished_pass.measurements) - objections
+    num_doubted = count_doubted(len(state.validators))
+    return total_change <= 0 and objections <= num_doubted and approvals > num_doubted
 
 
-def end_masked_round(core: CoreState, last: ScoringPass) -> CoreState:
-    """Return the core state after the last pass of a round with masked updates."""
-    lowest = dict(core.lowest_losses)
-    for key, own in last.measurements.items():
-        lowest[key] = min(lowest.get(key, own.parent), own.parent, key=read_loss)
+def end_masked_round(core: CoreState, last_pass: ScoringPass) -> CoreState:
+    """Return the core state with each validator's lowest loss so far, and with the next round's backoff (MASK-14).
+
+    ``last_pass`` ends a round with masked updates. The backoff says how far a step is shortened.
+    """
+    lowest_losses = dict(core.lowest_losses)
+    for key, measurement in last_pass.measurements.items():
+        lowest_losses[key] = min(lowest_losses.get(key, measurement.parent), measurement.parent, key=read_loss)
 
     # A short step gets no ceiling, so it could never learn one site's own classes. After a round without a step, the
     # next one therefore starts again with the plain step (backoff 1).
-    backoff = 1 if last.backstop is Backstop.NO_STEP else core.backoff
-    return replace(core, lowest_losses=dict(sorted(lowest.items())), backoff=backoff)
+    backoff = 1 if last_pass.backstop is Backstop.NO_STEP else core.backoff
+    return replace(core, lowest_losses=dict(sorted(lowest_losses.items())), backoff=backoff)

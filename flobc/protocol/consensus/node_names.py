@@ -16,16 +16,17 @@ def get_names(genesis: Genesis, core: CoreState) -> dict[bytes, str]:
 def name_added_nodes(genesis: Genesis, core: CoreState, plan: Plan) -> dict[bytes, str]:
     """Return the names that a plan would give now. A node that was a member before keeps its name (CHAIN-51).
 
-    Only names of the same role are in the way. So a trainer cannot take the name of a later validator by joining first.
+    A name must be unique only among the trainers, or among the validators. So a trainer cannot take the name of a later
+    validator by joining first.
     """
     names = get_names(genesis, core)
     trainers = {*core.trainers, *core.removed, *plan.admitted}
 
-    added: dict[bytes, str] = {}
-    for key, asked in sorted(plan.names.items()):
+    added_names: dict[bytes, str] = {}
+    for key, requested_name in sorted(plan.names.items()):
         if key in names:
             continue
         is_trainer = key in trainers
-        taken = [name for other, name in (names | added).items() if (other in trainers) == is_trainer]
-        added[key] = choose_name(asked, taken, is_vouched=True)
-    return added
+        taken_names = [name for other, name in (names | added_names).items() if (other in trainers) == is_trainer]
+        added_names[key] = choose_name(requested_name, taken_names, is_vouched=True)
+    return added_names

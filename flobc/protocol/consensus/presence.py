@@ -32,7 +32,11 @@ MAX_DOUBLINGS = 6
 
 
 def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
-    """Return whether a trainer may ask rounds to wait for it again, after the round of ``height`` closed (SYNC-24)."""
+    """Return whether an absent trainer may ask rounds to wait for it again, after round ``height`` closed (SYNC-24).
+
+    Its first returns without a scored update are free. From return number ``liveness_rounds`` on, it must stay absent
+    for that many rounds, and the delay doubles with each further return.
+    """
     doublings = entry.returns + 1 - params.liveness_rounds
     if doublings < 0:
         return True
@@ -41,12 +45,12 @@ def may_return(params: SyncParams, entry: TrainerEntry, height: int) -> bool:
     return height >= entry.absent_height + delay_rounds
 
 
-def are_too_few_left(params: ChainParams, trainers: int, finished: int) -> bool:
+def are_too_few_left(params: ChainParams, num_trainers: int, num_finished: int) -> bool:
     """Return whether a chain ends once this many of its trainers have finished (SYNC-27)."""
     # Only a script finishes, and scripts have no differential privacy. So with noise, the claim can only be false.
     if params.privacy.noise:
         return False
-    return finished > 0 and trainers - finished < params.sync.min_updates
+    return num_finished > 0 and num_trainers - num_finished < params.sync.min_updates
 
 
 def is_over(state: ChainState) -> bool:
@@ -87,7 +91,9 @@ def apply_presence(state: ChainState, record: Presence) -> ChainState:
     core = state.core
     if not is_applicable(state, record):
         actual = f"{record.status.name.lower()} with number {record.number} at height {record.height}"
-        raise RemoteProtocolError("SYNC-22", "a trainer's newest record, with a change that is allowed now", actual)
+        raise RemoteProtocolError(
+            "SYNC-22", expected="a trainer's newest record, with a change that is allowed now", actual=actual
+        )
 
     entry = replace(core.trainers[record.trainer], status=record.status, presence_number=record.number)
     if record.status is Status.PRESENT:
@@ -105,10 +111,15 @@ def apply_grace_timeout(state: ChainState, timeout: Timeout) -> ChainState:
             counted before.
     """
     core = state.core
-    if state.closed is not None or timeout.height != core.height + 1 or not state.overdue:
-        raise RemoteProtocolError("SYNC-25", "an open round with overdue trainers", f"height {timeout.height}")
+    is_for_open_round = state.closed is None and timeout.height == core.height + 1
+    if not is_for_open_round or not state.overdue:
+        raise RemoteProtocolError(
+            "SYNC-25", expected="an open round with overdue trainers", actual=f"height {timeout.height}"
+        )
     if timeout.validator in core.grace_timeouts or timeout.validator in core.muted:
-        raise RemoteProtocolError("SYNC-25", "one timeout per round, from an unconvicted validator", "another")
+        raise RemoteProtocolError(
+            "SYNC-25", expected="one timeout per round, from an unconvicted validator", actual="another"
+        )
 
     core = replace(core, grace_timeouts=tuple(sorted((*core.grace_timeouts, timeout.validator))))
     if len(core.grace_timeouts) >= state.quorum:
@@ -119,6 +130,9 @@ def apply_grace_timeout(state: ChainState, timeout: Timeout) -> ChainState:
 
 def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Decision]) -> ChainState:
     """Return the state with the trainers' new statuses, when the open round's updates are fixed (SYNC-24, SYNC-25).
+
+    A trainer that missed the deadline becomes overdue, or missing if it may not return yet. An absent trainer becomes
+    present again if an update that it began after it left was decided.
 
     This must run before the scoring phase. After it, updates that came too late for the block would look as if they had
     been in time.
@@ -131,15 +145,15 @@ def update_statuses(state: ChainState, closing: Closing, decisions: Sequence[Dec
         status = Status.OVERDUE if may_return(state.params.sync, entry, core.height + 1) else Status.MISSING
         trainers[key] = replace_fields(entry, status=status)
 
-    scored = {decision.trainer for decision in decisions if decision.is_scored}
-    decided = [update.header for update in core.pending.values() if is_decided(state, update)]
-    for header in decided:
+    scored_trainers = {decision.trainer for decision in decisions if decision.is_scored}
+    decided_headers = [update.header for update in core.pending.values() if is_decided(state, update)]
+    for header in decided_headers:
         entry = trainers[header.trainer]
         trainers[header.trainer] = replace_fields(
             entry,
             # An update from an older base may have been on its way when the trainer stopped.
             status=Status.PRESENT if header.base_height > entry.absent_height else entry.status,
-            returns=0 if header.trainer in scored else entry.returns,
+            returns=0 if header.trainer in scored_trainers else entry.returns,
             last_decided_height=core.height + 1,
         )
 
@@ -150,7 +164,7 @@ def _list_late_trainers(state: ChainState, closing: Closing) -> list[bytes]:
     """Return the awaited trainers that have missed the deadline of the open round (SYNC-25)."""
     view = state.round_view
     is_at_deadline = closing is Closing.DEADLINE or (closing is Closing.KEYS and state.core.step > 0)
-    # Without a target, every round lasts until its deadline, and no trainer has caused this.
+    # A scheme without a target number of updates always waits for the deadline, so no trainer is to blame for that.
     if not is_at_deadline or get_target(state.params.sync, view) is None:
         return []
     return sorted(set(view.active) - set(view.decided_trainers))

@@ -74,9 +74,9 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
     _validate_applies(state, plan)
 
     params = plan.configuration.params
-    fixed = _list_fixed_params(state.params)
+    fixed_params = _list_fixed_params(state.params)
     for name, value in _list_fixed_params(params).items():
-        if value != fixed[name]:
+        if value != fixed_params[name]:
             raise UsageError(f"The {name} of a chain cannot change; leave it out of the plan, or start another chain.")
 
     validators = plan.configuration.validators
@@ -142,22 +142,30 @@ def apply_approve(state: ChainState, approve: Approve) -> ChainState:
             invalid, or an incoming validator approves another plan than the scheduled one.
     """
     core = state.core
-    last = core.approvals.get(approve.validator, ApprovalEntry(number=0, plan=None))
+    previous_approval = core.approvals.get(approve.validator, ApprovalEntry(number=0, plan=None))
     digest = None if approve.plan is None else compute_digest(approve.plan)
-    if approve.number <= last.number or digest == last.plan:
-        raise RemoteProtocolError("CHAIN-14", "an approval that is newer than the last one, and differs", "another")
+    if approve.number <= previous_approval.number or digest == previous_approval.plan:
+        raise RemoteProtocolError(
+            "CHAIN-14", expected="an approval that is newer than the last one, and differs", actual="another"
+        )
 
+    # A validator that the scheduled plan adds may only confirm this plan. Its approval is numbered with the log
+    # position at which the plan was scheduled, so that it cannot be replayed later.
     scheduled = core.scheduled
     is_scheduled = scheduled is not None and approve.plan == scheduled.plan
     is_confirmation = is_scheduled and scheduled is not None and approve.number == scheduled.position
     if approve.validator not in state.validators and not is_confirmation:
-        raise RemoteProtocolError("CHAIN-15", "an incoming validator's approval of the scheduled plan", "another")
+        raise RemoteProtocolError(
+            "CHAIN-15", expected="an incoming validator's approval of the scheduled plan", actual="another"
+        )
 
     if approve.plan is not None and not is_scheduled:
         try:
             validate_plan(state, approve.plan)
         except UsageError as error:
-            raise RemoteProtocolError("CHAIN-13", "a plan that can be carried out", str(error)) from error
+            raise RemoteProtocolError(
+                "CHAIN-13", expected="a plan that can be carried out", actual=str(error)
+            ) from error
 
     approvals = {**core.approvals, approve.validator: ApprovalEntry(approve.number, digest)}
     state = replace(state, core=replace(core, approvals=approvals))
@@ -176,15 +184,19 @@ def list_unconfirmed(state: ChainState) -> tuple[bytes, ...]:
     return tuple(key for key in state.incoming if key not in state.core.approvals)
 
 
-def _schedule(state: ChainState, approved: Plan | None) -> ChainState:
-    """Return the state with the plan that a quorum approves now. Only ``approved`` can have gained an approval."""
+def _schedule(state: ChainState, approved_plan: Plan | None) -> ChainState:
+    """Return the state with the plan that a quorum approves now as the scheduled plan, or with none.
+
+    ``approved_plan`` is the plan of the approval that just arrived, or None for a withdrawal. No other plan can have
+    gained a quorum.
+    """
     core = state.core
     if core.scheduled is not None and count_approvals(state, core.scheduled.plan) >= state.quorum:
         return state
 
     scheduled = None
-    if approved is not None and count_approvals(state, approved) >= state.quorum:
-        scheduled = ScheduledPlan(approved, position=core.position + 1)
+    if approved_plan is not None and count_approvals(state, approved_plan) >= state.quorum:
+        scheduled = ScheduledPlan(approved_plan, position=core.position + 1)
 
     # The confirmations of incoming validators end with the plan that they confirmed.
     approvals = _restrict(core.approvals, state.validators)
@@ -197,7 +209,8 @@ def _confirm_if_ready(state: ChainState) -> ChainState:
     if core.scheduled is None or is_confirmed(state) or list_unconfirmed(state):
         return state
 
-    # The next block makes the incoming validators recipients, if no earlier one did.
+    # Updates from the next block on are certain to be encrypted for the incoming validators too. If the plan adds no
+    # validators, it need not wait for any base.
     first_base = core.height + 1 if state.incoming else 0
     return replace(state, core=replace(core, scheduled=replace(core.scheduled, first_base=first_base)))
 
@@ -208,18 +221,25 @@ def is_confirmed(state: ChainState) -> bool:
 
 
 def is_due(state: ChainState) -> bool:
-    """Return whether the round that closes now carries out the scheduled plan (CHAIN-16)."""
+    """Return whether the round that closes now carries out the scheduled plan (CHAIN-16).
+
+    A confirmed plan is due when the incoming validators can read every update that may still be decided, or when it has
+    waited for ``MAX_WAITING_BLOCKS`` blocks.
+    """
     scheduled = state.core.scheduled
     if scheduled is None or scheduled.first_base is None:
         return False
 
     height = state.core.height + 1
-    oldest = max(get_oldest_base(state.params.sync, height), height - MAX_WAITING_BLOCKS)
-    return oldest >= scheduled.first_base
+    oldest_base = max(get_oldest_base(state.params.sync, height), height - MAX_WAITING_BLOCKS)
+    return oldest_base >= scheduled.first_base
 
 
 def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> CoreState:
-    """Return the core state with which the new configuration begins (CHAIN-18).
+    """Apply a plan, and return the core state with which the new configuration begins (CHAIN-18).
+
+    Trainers are admitted and removed, and their trust is carried over. Pending updates that the new configuration may
+    not decide are dropped, and so are the votes and losses of validators that leave.
 
     Args:
         state: The state in which the round closes. It still has the old configuration.
@@ -227,37 +247,37 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
         core: The core state after this round.
     """
     plan = scheduled.plan
-    old = state.params
-    new = plan.configuration.params
+    old_params = state.params
+    new_params = plan.configuration.params
     validators = plan.configuration.validators
 
     # A trainer's count of updates outlives its removal, because its privacy budget depends on it (PRIV-16).
     trainers = {key: entry for key, entry in core.trainers.items() if key not in plan.removed}
-    removed = core.removed | {key: core.trainers[key].updates for key in plan.removed}
+    removed_trainers = core.removed | {key: core.trainers[key].updates for key in plan.removed}
     for key in plan.admitted:
-        entry = TrainerEntry(admitted_height=core.height, by_genesis=False, updates=removed.pop(key, 0))
+        entry = TrainerEntry(admitted_height=core.height, by_genesis=False, updates=removed_trainers.pop(key, 0))
         trainers.setdefault(key, entry)
 
     # What was dropped as too old must not come back if the new params allow older updates.
-    oldest_base = max(core.oldest_base, get_oldest_base(old.sync, core.height), scheduled.first_base or 0)
-    if new.scoring != old.scoring:  # votes of the two configurations would mean different things
+    oldest_base = max(core.oldest_base, get_oldest_base(old_params.sync, core.height), scheduled.first_base or 0)
+    if new_params.scoring != old_params.scoring:  # votes of the two configurations would mean different things
         oldest_base = core.height
 
-    oldest_allowed = max(oldest_base, get_oldest_base(new.sync, core.height))
+    oldest_allowed = max(oldest_base, get_oldest_base(new_params.sync, core.height))
     pending: dict[bytes, PendingUpdate] = {}
-    for update, item in core.pending.items():
-        if item.header.trainer in trainers and item.header.base_height >= oldest_allowed:
-            pending[update] = replace(item, votes=_restrict(item.votes, validators))
+    for update_id, pending_update in core.pending.items():
+        if pending_update.header.trainer in trainers and pending_update.header.base_height >= oldest_allowed:
+            pending[update_id] = replace(pending_update, votes=_restrict(pending_update.votes, validators))
 
     norm_bounds = core.norm_bounds
-    if new.aggregation != old.aggregation or new.scoring.mode != old.scoring.mode:
-        norm_bounds = {**norm_bounds, core.height: new.aggregation.norm_cap}
+    if new_params.aggregation != old_params.aggregation or new_params.scoring.mode != old_params.scoring.mode:
+        norm_bounds = {**norm_bounds, core.height: new_params.aggregation.norm_cap}
 
     return replace(
         core,
-        trust=carry(new.trust, old.trust, core.trust, sorted(trainers), core.height),
+        trust=carry(new_params.trust, old_params.trust, core.trust, sorted(trainers), core.height),
         trainers=trainers,
-        removed=removed,
+        removed=removed_trainers,
         names=core.names | name_added_nodes(state.genesis, core, plan),
         pending=pending,
         oldest_base=oldest_base,

@@ -77,7 +77,11 @@ MAX_NORM = 2**64 - 1
 
 
 def close_if_due(state: ChainState) -> ChainState:
-    """Close the open round if the sync policy says that it is over (ROUND-12). This runs after every record."""
+    """Return the state after the current phase of the round has ended, or the same state if it continues (ROUND-12).
+
+    This runs after every record. Usually the sync policy says when the open phase is over. A round with too few updates
+    closes empty if a plan or another sample of trainers may help the next round.
+    """
     if state.closed is not None:
         return state
     if state.scoring is not None:
@@ -90,7 +94,8 @@ def close_if_due(state: ChainState) -> ChainState:
         return _end_open_phase(state, Closing[reason.upper()])
 
     # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
-    is_stuck = state.core.step > 0 and state.round_view.decided_updates < state.params.sync.min_updates
+    is_past_deadline = state.core.step > 0
+    is_stuck = is_past_deadline and state.round_view.decided_updates < state.params.sync.min_updates
     if is_stuck and is_confirmed(state):
         return _close_empty(state, Closing.RECONFIGURATION)
     if _has_undrawn(state) and (is_stuck or _are_all_absent(state)):  # SYNC-19
@@ -103,7 +108,7 @@ def _end_open_phase(state: ChainState, closing: Closing) -> ChainState:
     body = _decide_updates(state)
     state = update_statuses(state, closing, body.decisions)
 
-    if state.core.cohort is not None:
+    if state.core.cohort is not None:  # secure aggregation: the sum of the masked updates must be opened first
         scoring = start_unmasking(state, state.core.cohort, body, closing)
         return _end_scoring_if_due(replace(state, scoring=scoring), scoring)
 
@@ -119,17 +124,23 @@ def _end_open_phase(state: ChainState, closing: Closing) -> ChainState:
 
 def _end_scoring_if_due(state: ChainState, scoring: ScoringRound) -> ChainState:
     """Close the round if its last pass has ended, or if the sum of its masked updates cannot be opened."""
-    masked = scoring.masked
-    if masked is not None:
-        if can_open(state, scoring, masked):
+    masked_list = scoring.masked
+    if masked_list is not None:
+        if can_open(state, scoring, masked_list):  # keep waiting for the validators' shares of the seeds
             return state
-        return _close(state, scoring.closing, leave_masked(state, scoring, masked))
+        return _close(state, scoring.closing, leave_masked(state, scoring, masked_list))
 
     state, is_final = end_pass_if_due(state, scoring)
-    final = state.scoring
-    if not is_final or final is None:
+    final_scoring = state.scoring
+    if not is_final or final_scoring is None:
         return state
-    return _close(state, final.closing, final.body, find_evidence(state, final), final.current.backstop)
+    return _close(
+        state,
+        final_scoring.closing,
+        final_scoring.body,
+        find_evidence(state, final_scoring),
+        final_scoring.current.backstop,
+    )
 
 
 def _close_empty(state: ChainState, closing: Closing) -> ChainState:
@@ -149,7 +160,11 @@ def _are_all_absent(state: ChainState) -> bool:
 
 
 def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int]:
-    """Return the reason, the fault and the score of a decided update. Only its votes determine them (ROUND-10)."""
+    """Return the reason, the fault and the score of a decided update. Only its votes determine them (ROUND-10).
+
+    The update is faulty if most votes name a fault. Otherwise its score is the median vote, which can reject the update
+    only on a chain that scores each update alone.
+    """
     faults = [int(vote.fault) for vote in update.votes.values() if vote.fault is not Fault.NONE]
     if 2 * len(faults) > len(update.votes):
         return Reason.FAULT, Fault(compute_lower_median(faults)), -SCORE_ONE
@@ -168,16 +183,18 @@ def _mark_copies(core: CoreState, decisions: list[Decision]) -> list[Decision]:
     to the first acceptable update in the log. A trainer cannot claim a payload by publishing only a header. Otherwise
     an attacker could block an honest update at no cost, by copying its header without ever sending a payload.
     """
-    owned = {known.payload_root for known in core.known.values() if known.accepted_height is not None}
+    owned_payloads = {
+        known_header.payload_root for known_header in core.known.values() if known_header.accepted_height is not None
+    }
 
-    marked = list(decisions)
+    marked_decisions = list(decisions)
     for index, decision in enumerate(decisions):
         if decision.reason is Reason.ACCEPTED:
             root = core.pending[decision.update].header.payload_root
-            if root in owned:
-                marked[index] = replace_fields(decision, reason=Reason.DUPLICATE)
-            owned.add(root)
-    return marked
+            if root in owned_payloads:
+                marked_decisions[index] = replace_fields(decision, reason=Reason.DUPLICATE)
+            owned_payloads.add(root)
+    return marked_decisions
 
 
 def _supersede(decisions: list[Decision]) -> list[Decision]:
@@ -185,17 +202,17 @@ def _supersede(decisions: list[Decision]) -> list[Decision]:
 
     Mark the trainer's other accepted updates as superseded (ROUND-11).
     """
-    newest: dict[bytes, tuple[int, int]] = {}
+    newest_ranks: dict[bytes, tuple[int, int]] = {}
     for decision in decisions:
         if decision.reason is Reason.ACCEPTED:
             rank = (decision.base_height, decision.k)
-            newest[decision.trainer] = max(newest.get(decision.trainer, rank), rank)
+            newest_ranks[decision.trainer] = max(newest_ranks.get(decision.trainer, rank), rank)
 
-    marked = list(decisions)
+    marked_decisions = list(decisions)
     for index, decision in enumerate(decisions):
-        if decision.reason is Reason.ACCEPTED and (decision.base_height, decision.k) != newest[decision.trainer]:
-            marked[index] = replace_fields(decision, reason=Reason.SUPERSEDED)
-    return marked
+        if decision.reason is Reason.ACCEPTED and (decision.base_height, decision.k) != newest_ranks[decision.trainer]:
+            marked_decisions[index] = replace_fields(decision, reason=Reason.SUPERSEDED)
+    return marked_decisions
 
 
 def _decide_updates(state: ChainState) -> Body:
@@ -204,30 +221,32 @@ def _decide_updates(state: ChainState) -> Body:
     The weights are still 0, and the body has no evidence yet.
     """
     core = state.core
-    decided = [update for update in core.pending.values() if is_decided(state, update)]
-    decided.sort(key=lambda update: (update.position, update.place))
+    decided_updates = [update for update in core.pending.values() if is_decided(state, update)]
+    decided_updates.sort(key=lambda update: (update.position, update.place))
 
     decisions = []
     votes = []
-    hashed: dict[tuple[int, ...], tuple[CountedVotes, bytes]] = {}
-    for update in decided:
-        # Updates that were judged together have the same objects as their votes, and are hashed only once.
+    hashed_votes: dict[tuple[int, ...], tuple[CountedVotes, bytes]] = {}
+    for update in decided_updates:
+        # Updates that got the same verdicts in the same batches share their vote objects. Each such set of votes is
+        # recognised by the objects' ids, and hashed only once.
         vote_ids = tuple(map(id, update.votes.values()))
-        if vote_ids not in hashed:
-            counted = CountedVotes(tuple(update.votes[key] for key in sorted(update.votes)))
-            hashed[vote_ids] = counted, compute_digest(counted)
-        counted, digest = hashed[vote_ids]
+        if vote_ids not in hashed_votes:
+            counted_votes = CountedVotes(tuple(update.votes[key] for key in sorted(update.votes)))
+            hashed_votes[vote_ids] = counted_votes, compute_digest(counted_votes)
+        counted_votes, digest = hashed_votes[vote_ids]
 
-        votes.append(counted)
+        votes.append(counted_votes)
         decisions.append(_build_decision(state, update, digest))
 
     # Copies are marked first, so that a duplicate cannot supersede its trainer's own update.
     decisions = _supersede(_mark_copies(core, decisions))
-    headers = tuple(update.header for update in decided)
+    headers = tuple(update.header for update in decided_updates)
     return Body(tuple(decisions), headers, tuple(votes), evidence=())
 
 
 def _build_decision(state: ChainState, update: PendingUpdate, votes_digest: bytes) -> Decision:
+    """Return the decision on an update that a quorum has voted on. Its weight is 0 until the round is weighed."""
     header = update.header
     staleness = state.core.height - header.base_height
     reason, fault, score = _judge(state, update)
@@ -250,30 +269,30 @@ def _build_decision(state: ChainState, update: PendingUpdate, votes_digest: byte
 def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
     """Return the norm bound for each base height, including the height of the block that this round makes (ROUND-7).
 
-    A bound falls by at most half per block, and never to 0, which would mean "no bound". The new bound is also computed
-    from updates that exceeded the old bound. Otherwise a few fast trainers with tiny updates could exclude all others
-    permanently.
+    The new bound is the median norm of the round's updates times ``norm_factor_ppm``. It falls by at most half per
+    block, and never to 0, which would mean "no bound". The median includes updates that exceeded the old bound.
+    Otherwise a few fast trainers with tiny updates could exclude all others permanently.
     """
     core = state.core
     params = state.params
 
     bound = core.norm_bounds[core.height]
-    factor = params.aggregation.norm_factor_ppm
+    factor_ppm = params.aggregation.norm_factor_ppm
     norms = [
         header.norm
         for decision, header in zip(body.decisions, body.headers, strict=True)
         if decision.reason is Reason.ACCEPTED or decision.fault is Fault.NORM_BOUND
     ]
-    if norms and factor and params.scoring.mode == "alone":
+    if norms and factor_ppm and params.scoring.mode == "alone":
         median = compute_lower_median(norms)
-        bound = min(max(median * factor // PPM, bound // 2, 1), MAX_NORM)
+        bound = min(max(median * factor_ppm // PPM, bound // 2, 1), MAX_NORM)
 
-    kept = {
+    kept_bounds = {
         height: value
         for height, value in core.norm_bounds.items()
         if is_base_allowed(params.sync, height, core.height + 1)
     }
-    return {**kept, core.height + 1: bound}
+    return {**kept_bounds, core.height + 1: bound}
 
 
 def _update_base_models(state: ChainState, trainers: Mapping[bytes, TrainerEntry]) -> dict[int, bytes]:
@@ -292,34 +311,38 @@ def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[byte
     Updates that this block found acceptable are marked as the owners of their payload (ROUND-11).
     """
     height = state.core.height + 1
-    owners = {item.update for item in decisions if item.reason in (Reason.ACCEPTED, Reason.SUPERSEDED)}
+    owners = {decision.update for decision in decisions if decision.reason in (Reason.ACCEPTED, Reason.SUPERSEDED)}
     return {
-        key: replace_fields(known, accepted_height=height) if known.update in owners else known
-        for key, known in state.core.known.items()
-        if is_base_allowed(state.params.sync, known.base_height, height)
+        key: replace_fields(known_header, accepted_height=height) if known_header.update in owners else known_header
+        for key, known_header in state.core.known.items()
+        if is_base_allowed(state.params.sync, known_header.base_height, height)
     }
 
 
 def _count_missed(state: ChainState, core: CoreState, decisions: Sequence[Decision]) -> dict[bytes, TrainerEntry]:
-    """Return the trainers with the number of rounds in a row that each has missed (SYNC-18)."""
+    """Return the trainers' entries with a new count of the rounds in a row that each has missed (SYNC-18).
+
+    The count grows for a trainer that was drawn for this round and delivered nothing of use, up to ``liveness_rounds``.
+    It returns to 0 for a trainer whose update came in time, unless the round decided the update without scoring it.
+    """
     # The pending updates count, and not the decisions, because a round with too few updates closes without any.
-    in_time = {update.header.trainer for update in core.pending.values() if is_decided(state, update)}
-    scored = {decision.trainer for decision in decisions if decision.is_scored}
-    only_unscored = {decision.trainer for decision in decisions} - scored
-    present = in_time - only_unscored
+    trainers_in_time = {update.header.trainer for update in core.pending.values() if is_decided(state, update)}
+    scored_trainers = {decision.trainer for decision in decisions if decision.is_scored}
+    unscored_trainers = {decision.trainer for decision in decisions} - scored_trainers
+    present_trainers = trainers_in_time - unscored_trainers
 
     trainers = dict(core.trainers)
-    drawn = core.samples.get(core.height, trainers)
-    for key in present.union(drawn):
+    drawn_trainers = core.samples.get(core.height, trainers)
+    for key in present_trainers.union(drawn_trainers):
         entry = trainers[key]
-        missed = 0 if key in present else min(entry.missed + 1, state.params.sync.liveness_rounds)
-        if missed != entry.missed:
-            trainers[key] = replace_fields(entry, missed=missed)
+        missed_rounds = 0 if key in present_trainers else min(entry.missed + 1, state.params.sync.liveness_rounds)
+        if missed_rounds != entry.missed:
+            trainers[key] = replace_fields(entry, missed=missed_rounds)
     return trainers
 
 
 def _update_trainers(state: ChainState, core: CoreState, body: Body) -> dict[bytes, TrainerEntry]:
-    """Return the trainers with what the round shows of each: a missed round, a scored update, an accepted update."""
+    """Return the trainers' entries after recording who missed the round, and whose update was scored or accepted."""
     height = core.height + 1
     trainers = _count_missed(state, core, body.decisions)
     is_assessed = bool(body.passes) or state.params.scoring.is_plugin
@@ -352,8 +375,12 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         is_newer_than_used = header.base_height > trainers[header.trainer].last_used_base  # ROUND-3
         return is_newer_than_used and is_base_allowed(state.params.sync, header.base_height, height)
 
-    decided = {decision.update for decision in body.decisions}
-    pending = {key: item for key, item in core.pending.items() if key not in decided and is_still_open(item.header)}
+    decided_ids = {decision.update for decision in body.decisions}
+    pending = {
+        update_id: update
+        for update_id, update in core.pending.items()
+        if update_id not in decided_ids and is_still_open(update.header)
+    }
 
     return replace(
         core,
@@ -412,13 +439,13 @@ def _close(
     """
     core = state.core
     body = _hold_back_few(state, body)
-    judged = Lazy(lambda: tuple(describe_judged(state.params, body).values()))
+    judged_updates = Lazy(lambda: tuple(describe_judged(state.params, body).values()))
 
     trust = credit_round(state, body, evidence or {})
     next_core = _open_next_round(state, replace(core, trust=trust), body)
-    if core.initial_loss is None:
+    if core.initial_loss is None:  # the first reported loss is the unit of later scores
         next_core = replace(next_core, initial_loss=_combine_loss(state))
-    next_core = replace(next_core, scheme_state=_compute_scheme_state(state, body, judged))
+    next_core = replace(next_core, scheme_state=_compute_scheme_state(state, body, judged_updates))
 
     next_configuration = None
     if core.scheduled is not None and (closing is Closing.RECONFIGURATION or is_due(state)):
@@ -426,35 +453,38 @@ def _close(
         next_core = carry_out(state, core.scheduled, next_core)
 
     # The plan comes first, because the next round's recipients, sample and cohort follow its members and params.
-    in_force = next_configuration or state.configuration
-    draws_all = closing is Closing.DEADLINE and not body.decisions  # SYNC-19
+    configuration_in_force = next_configuration or state.configuration
+    # If a round reached its deadline without any decision, the next one draws all trainers (SYNC-19).
+    draws_all = closing is Closing.DEADLINE and not body.decisions
     seed = None if draws_all else core.log_digest
-    next_core = update_recipients(state, next_core, in_force.validators)
-    next_core = _draw_trainers(next_core, in_force, seed, judged)
-    next_core = draw_cohort(next_core, in_force, body)
+    next_core = update_recipients(state, next_core, configuration_in_force.validators)
+    next_core = _draw_trainers(next_core, configuration_in_force, seed, judged_updates)
+    next_core = draw_cohort(next_core, configuration_in_force, body)
 
     template = _build_template(state, next_core, body, closing, backstop, next_configuration)
     closed = ClosedRound(state.params, template, replace(body, evidence=core.evidence))
     return replace(state, core=next_core, closed=closed, scoring=None, recovery={})
 
 
-def _compute_scheme_state(state: ChainState, body: Body, judged: Lazy) -> bytes:
+def _compute_scheme_state(state: ChainState, body: Body, judged_updates: Lazy) -> bytes:
     """Return the state that a plug-in scheme keeps after it has seen the judged updates (SYNC-20)."""
     if state.params.sync.scheme in SCHEMES and not state.core.scheme_state:
         return b""
 
     view = build_round_view(state, body.headers)
-    _, scheme_state = ask_scheme(state.params.sync, replace(view, known={**view.known, "updates": judged}))
+    _, scheme_state = ask_scheme(state.params.sync, replace(view, known={**view.known, "updates": judged_updates}))
     return scheme_state
 
 
-def _draw_trainers(core: CoreState, configuration: Configuration, seed: bytes | None, judged: Lazy) -> CoreState:
+def _draw_trainers(
+    core: CoreState, configuration: Configuration, seed: bytes | None, judged_updates: Lazy
+) -> CoreState:
     """Return the core state of the next round with its sample of trainers (SYNC-17)."""
     selection = Selection(
         configuration.params.sync.selection,
         core.selection_state,
         round=core.height + 1,
-        updates=judged,
+        updates=judged_updates,
         trainers=Lazy(describe_trainers, core.trust, core.trainers),
     )
     samples = draw_next_sample(configuration.params, core.trainers, core.samples, core.height, seed, selection)

@@ -46,30 +46,37 @@ UNMASKING_STEP = 2**32 - 2
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
     # A distrusted trainer's update gets no weight. It is still scored, so that its trust can return (JOINT-2).
-    entries = state.core.trust.entries
+    trust_entries = state.core.trust.entries
     decisions = list(clip(state, body).decisions)
     for index, decision in enumerate(decisions):
-        if decision.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[decision.trainer]):
+        if decision.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, trust_entries[decision.trainer]):
             decisions[index] = replace_fields(decision, reason=Reason.LOW_TRUST)
 
-    updates = weigh(state, set_decisions(body, decisions))
-    planned, first_pass = plan_pass(state, updates)
-    return ScoringRound(state.core.height + 1, state.params, closing, updates, body=planned, current=first_pass)
+    weighed_body = weigh(state, set_decisions(body, decisions))
+    planned_body, first_pass = plan_pass(state, weighed_body)
+    return ScoringRound(
+        state.core.height + 1, state.params, closing, weighed_body, body=planned_body, current=first_pass
+    )
 
 
 def plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
-    """Return the weighed body with the step that the backoff allows, and the pass that assesses it (JOINT-9)."""
+    """Return the body with the step that validators assess next, and an empty pass for their measurements (JOINT-9).
+
+    ``body`` has the weights of a full step. The state's *backoff* grows with each refused step: at 0 the step is the
+    usual one, at 1 it goes without the server optimiser, and from 2 on the updates are shortened too.
+    """
     backoff = 0 if state.params.scoring.is_plugin else state.core.backoff
     weights = tuple(decision.weight for decision in body.decisions)
 
     if backoff > 1:
-        # A half, an eighth, a 32nd. At a high learning rate, a quarter is often refused too, and passes are few.
+        # The step shrinks to a half, then an eighth, then a 32nd. A quarter is skipped, because at a high learning rate
+        # it is often refused too, and a round has only a few passes.
         halvings = 2 * backoff - 3
-        shortened = [
+        shortened_decisions = [
             replace_fields(decision, clip=decision.clip >> halvings) if decision.is_aggregated else decision
             for decision in body.decisions
         ]
-        return set_decisions(body, shortened), ScoringPass(Backstop.SHORT_STEP, weights, measurements={})
+        return set_decisions(body, shortened_decisions), ScoringPass(Backstop.SHORT_STEP, weights, measurements={})
 
     is_plain = backoff == 1 and state.params.optimizer.name != "none"
     backstop = Backstop.PLAIN_STEP if is_plain else Backstop.NONE
@@ -85,31 +92,37 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
     """
     scoring = state.scoring
     if scoring is not None and scoring.masked is not None:
-        raise RemoteProtocolError("MASK-11", "an assessment of an open sum", "one before the seeds are known")
+        raise RemoteProtocolError(
+            "MASK-11", expected="an assessment of an open sum", actual="one before the seeds are known"
+        )
     if scoring is None or (assessment.height, assessment.number) != (scoring.height, scoring.number):
-        running = "none" if scoring is None else f"height {scoring.height}, pass {scoring.number}"
+        running_pass = "none" if scoring is None else f"height {scoring.height}, pass {scoring.number}"
         actual = f"height {assessment.height}, pass {assessment.number}"
-        raise RemoteProtocolError("JOINT-5", f"the current pass ({running})", actual)
+        raise RemoteProtocolError("JOINT-5", expected=f"the current pass ({running_pass})", actual=actual)
 
-    current = scoring.current
-    if assessment.validator in current.measurements or assessment.validator in state.core.muted:
-        raise RemoteProtocolError("JOINT-4", "one assessment per pass, from an unconvicted validator", "another")
+    current_pass = scoring.current
+    if assessment.validator in current_pass.measurements or assessment.validator in state.core.muted:
+        raise RemoteProtocolError(
+            "JOINT-4", expected="one assessment per pass, from an unconvicted validator", actual="another"
+        )
     _validate_measurement(assessment.measurement, len(scoring.body.scored), state.params.scoring.max_score)
 
-    measurements = {**current.measurements, assessment.validator: assessment.measurement}
-    current = replace(current, measurements=dict(sorted(measurements.items())))
-    return replace(state, scoring=replace(scoring, current=current))
+    measurements = {**current_pass.measurements, assessment.validator: assessment.measurement}
+    current_pass = replace(current_pass, measurements=dict(sorted(measurements.items())))
+    return replace(state, scoring=replace(scoring, current=current_pass))
 
 
 def _validate_measurement(measurement: Measurement, num_scored: int, max_score: int) -> None:
     """Check that a measurement has finite losses, and a score and a novelty within the range for each update."""
     counts = (len(measurement.scores), len(measurement.novelties))
     if counts != (num_scored, num_scored):
-        raise RemoteProtocolError("JOINT-4", f"{num_scored} scores and as many novelties", str(counts))
+        raise RemoteProtocolError("JOINT-4", expected=f"{num_scored} scores and as many novelties", actual=str(counts))
     if max(map(abs, measurement.scores + measurement.novelties), default=0) > max_score:
-        raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{max_score}", "a larger one")
+        raise RemoteProtocolError(
+            "JOINT-4", expected=f"scores and novelties within +-{max_score}", actual="a larger one"
+        )
     if not all(map(is_finite, (measurement.parent, measurement.model, measurement.constant))):
-        raise RemoteProtocolError("JOINT-4", "finite losses", "one that is not finite")
+        raise RemoteProtocolError("JOINT-4", expected="finite losses", actual="one that is not finite")
 
 
 def get_timer_step(state: ChainState, scoring: ScoringRound) -> int | None:
@@ -130,76 +143,96 @@ def apply_scoring_timeout(state: ChainState, scoring: ScoringRound, timeout: Tim
     """
     if (timeout.height, timeout.step) != (scoring.height, get_timer_step(state, scoring)):
         actual = f"height {timeout.height}, step {timeout.step}"
-        raise RemoteProtocolError("JOINT-5", "the step of a pass that a quorum has assessed", actual)
+        raise RemoteProtocolError("JOINT-5", expected="the step of a pass that a quorum has assessed", actual=actual)
     if timeout.validator in scoring.timeouts or timeout.validator in state.core.muted:
-        raise RemoteProtocolError("JOINT-5", "one timeout per pass, from an unconvicted validator", "another")
+        raise RemoteProtocolError(
+            "JOINT-5", expected="one timeout per pass, from an unconvicted validator", actual="another"
+        )
 
     return replace(state, scoring=replace(scoring, timeouts=(*scoring.timeouts, timeout.validator)))
 
 
 def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
-    """Return the state after the current pass if that is over, and whether the round can close (JOINT-5).
+    """End the current scoring pass if it waits for no more assessments (JOINT-5).
 
-    If it can, the body in the state's ``scoring`` is final.
+    A pass needs a quorum of assessments. It also waits for the other validators that are not marked as absent, until a
+    quorum has timed out.
+
+    Returns:
+        The new state, and whether the round can close. If it can, the body in the state's ``scoring`` is final.
     """
     core = state.core
-    assessed = scoring.current.measurements
-    missing = tuple(key for key in state.validators if key not in assessed and key not in core.muted)
-    is_awaited = len(scoring.timeouts) < state.quorum and any(key not in core.absent for key in missing)
-    if len(assessed) < state.quorum or is_awaited:
+    measurements = scoring.current.measurements
+    missing_validators = tuple(key for key in state.validators if key not in measurements and key not in core.muted)
+    is_waiting = len(scoring.timeouts) < state.quorum and any(key not in core.absent for key in missing_validators)
+    if len(measurements) < state.quorum or is_waiting:
         return state, False
 
-    state = replace(state, core=replace(core, absent=missing))
+    state = replace(state, core=replace(core, absent=missing_validators))
     if not state.params.scoring.is_plugin:
         return _end_pass(state, scoring)
 
-    # JOINT-11. The model follows from the scores, so no validator has measured it, and the block states no pass.
+    # With a plug-in score, the model follows from the scores, so no validator has measured it. The block therefore
+    # keeps the scores, but lists no pass (JOINT-11).
     body = _record_scores(state, replace(scoring.body, passes=(scoring.current,)))
     return replace(state, scoring=replace(scoring, body=replace(body, passes=()))), True
 
 
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
-    """Return the state with the next pass or with the final body, and whether it is the final body (JOINT-9)."""
-    done = scoring.current
-    passes = (*scoring.body.passes, done)
-    recent = extend_losses(state.core.recent_losses, done.measurements)
+    """Judge the model of a finished pass, and either start another pass or fix the round's body (JOINT-9).
+
+    A refused model raises the backoff, which makes the next step more cautious. If no pass is left, the block takes no
+    step. An accepted model lowers the backoff again, unless the validators' losses have risen.
+
+    Returns:
+        The new state, and whether its body is final.
+    """
+    finished_pass = scoring.current
+    passes = (*scoring.body.passes, finished_pass)
+    recent_losses = extend_losses(state.core.recent_losses, finished_pass.measurements)
     is_masked = state.core.cohort is not None
 
-    is_refused = _is_refused(state, done, recent)
+    is_refused = _is_refused(state, finished_pass, recent_losses)
     if is_masked:
-        is_refused = is_masked_step_refused(state, done, recent, is_regression=is_refused)
+        is_refused = is_masked_step_refused(state, finished_pass, recent_losses, is_regression=is_refused)
 
     # The backoff grows even after the last pass, because the next round starts from it.
     if is_refused and state.core.backoff < MAX_PASSES:
         first_backoff = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, max(state.core.backoff + 1, first_backoff))
         if len(passes) < MAX_PASSES:
-            planned, next_pass = plan_pass(state, replace(scoring.updates, passes=passes))
-            return replace(state, scoring=replace(scoring, body=planned, current=next_pass, timeouts=())), False
+            planned_body, next_pass = plan_pass(state, replace(scoring.updates, passes=passes))
+            return replace(state, scoring=replace(scoring, body=planned_body, current=next_pass, timeouts=())), False
 
     body = _record_scores(state, replace(scoring.body, passes=passes))
     if is_refused:
         body = hold_back(body, Reason.BACKSTOP)
-        done = replace(done, backstop=Backstop.NO_STEP)
-    elif not has_risen(state.params.scoring, done.measurements, count_doubted(len(state.validators))):
+        finished_pass = replace(finished_pass, backstop=Backstop.NO_STEP)
+    elif not has_risen(state.params.scoring, finished_pass.measurements, count_doubted(len(state.validators))):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
 
-    core = end_masked_round(state.core, done) if is_masked else state.core
-    final = replace(scoring, body=body, current=done)
-    return replace(state, core=replace(core, recent_losses=recent), scoring=final), True
+    core = end_masked_round(state.core, finished_pass) if is_masked else state.core
+    final_scoring = replace(scoring, body=body, current=finished_pass)
+    return replace(state, core=replace(core, recent_losses=recent_losses), scoring=final_scoring), True
 
 
-def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:
+def _is_refused(state: ChainState, finished_pass: ScoringPass, recent_losses: RecentLosses) -> bool:
     """Return whether validators object to the model of a pass that has ended (JOINT-8)."""
     params = state.params.scoring
-    doubted = count_doubted(len(state.validators))
+    num_doubted = count_doubted(len(state.validators))
 
     # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
-    has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
-    if has_momentum and has_risen(params, done.measurements, doubted, margins=MOMENTUM_MARGINS):
+    has_momentum = finished_pass.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
+    if has_momentum and has_risen(params, finished_pass.measurements, num_doubted, margins=MOMENTUM_MARGINS):
         return True
 
-    return is_regression(params, recent, done.measurements, doubted, has_statistics=state.genesis.model.has_statistics)
+    return is_regression(
+        params,
+        recent_losses,
+        finished_pass.measurements,
+        num_doubted,
+        has_statistics=state.genesis.model.has_statistics,
+    )
 
 
 def _set_backoff(state: ChainState, backoff: int) -> ChainState:
@@ -207,37 +240,44 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
 
 
 def find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
-    """Return the sum of the evidence in a finished round's passes, by the position of the decision (JOINT-7)."""
+    """Return the evidence for or against each scored update's trainer, by the index of its decision (JOINT-7).
+
+    Evidence is what the trust policy learns from a finished round. It is summed over all passes. With a plug-in score,
+    it is the update's score, limited to +-``MAX_EVIDENCE``.
+    """
     updates = scoring.updates
-    indices = updates.scored
-    if not indices:
+    scored_indices = updates.scored
+    if not scored_indices:
         return {}
     if state.params.scoring.is_plugin:
-        return {index: max(-MAX_EVIDENCE, min(scoring.body.decisions[index].score, MAX_EVIDENCE)) for index in indices}
+        return {
+            index: max(-MAX_EVIDENCE, min(scoring.body.decisions[index].score, MAX_EVIDENCE))
+            for index in scored_indices
+        }
 
-    decisions = [updates.decisions[index] for index in indices]
-    norms = [updates.headers[index].norm for index in indices]
+    decisions = [updates.decisions[index] for index in scored_indices]
+    norms = [updates.headers[index].norm for index in scored_indices]
     lengths = [norm * decision.discount * decision.clip for norm, decision in zip(norms, decisions, strict=True)]
 
     trainers = {decision.trainer for decision in decisions}
-    established = select_established(state, trainers)
-    active = select_established(state, trainers.union(get_active_trainers(state)))
+    established_trainers = select_established(state, trainers)
+    active_trainers = select_established(state, trainers.union(get_active_trainers(state)))
 
     # All passes count. A refused step shows best which updates overshoot, and the short step after it hides them.
-    totals = dict.fromkeys(indices, 0)
-    for done in scoring.body.passes:
+    totals = dict.fromkeys(scored_indices, 0)
+    for finished_pass in scoring.body.passes:
         evidence = compute_evidence(
-            [measurement.scores for measurement in done.measurements.values()],
+            [measurement.scores for measurement in finished_pass.measurements.values()],
             lengths=lengths,
             weights=[decision.weight for decision in decisions],
             trust=[state.core.trust.entries[decision.trainer].trust for decision in decisions],
-            is_established=[decision.trainer in established for decision in decisions],
-            active=len(active),
+            is_established=[decision.trainer in established_trainers for decision in decisions],
+            active=len(active_trainers),
             doubted=count_doubted(len(state.validators)),
-            progress=[compute_progress(measurement) for measurement in done.measurements.values()],
+            progress=[compute_progress(measurement) for measurement in finished_pass.measurements.values()],
             lone_validator=state.params.scoring.lone_validator_ppm,
         )
-        for index, value in zip(indices, evidence, strict=True):
+        for index, value in zip(scored_indices, evidence, strict=True):
             totals[index] += value
     return totals
 
@@ -247,7 +287,8 @@ def _record_scores(state: ChainState, body: Body) -> Body:
     measurements = body.passes[-1].measurements
     decisions = list(body.decisions)
     votes = list(body.votes)
-    # Counted from the highest score: a plug-in's scores have their lower median, and joint scores skip the doubted.
+    # An update gets the score at this rank, counted from the highest. For a plug-in score, that is the lower median.
+    # For joint scoring, it is the highest score after skipping as many validators as may lie.
     rank = len(measurements) // 2 if state.params.scoring.is_plugin else count_doubted(len(state.validators))
 
     for place, index in enumerate(body.scored):
@@ -259,9 +300,9 @@ def _record_scores(state: ChainState, body: Body) -> Body:
     return replace(body, decisions=tuple(decisions), votes=tuple(votes))
 
 
-def _build_scored_votes(scores: dict[bytes, int], earlier: CountedVotes) -> CountedVotes:
-    """Return a vote for each validator's score. It has the time of its ``earlier`` vote, or else the median time."""
-    arrivals_ms = {vote.validator: vote.elapsed_ms for vote in earlier.votes}
+def _build_scored_votes(scores: dict[bytes, int], earlier_votes: CountedVotes) -> CountedVotes:
+    """Return a vote for each validator's score. It has the time of the validator's earlier vote, or else the median."""
+    arrivals_ms = {vote.validator: vote.elapsed_ms for vote in earlier_votes.votes}
     usual_ms = compute_lower_median(list(arrivals_ms.values()))
     votes = [CountedVote(key, score, Fault.NONE, arrivals_ms.get(key, usual_ms)) for key, score in scores.items()]
     return CountedVotes(tuple(votes))

@@ -355,7 +355,10 @@ class ClosedRound:
         return self.template.height
 
     def build_proposal(self, result: RoundResult) -> Proposal:
-        """Return the complete header and body for this result.
+        """Return the complete header and body for a validator's result of aggregating this round.
+
+        The result adds the new model to the header, and to each aggregated update's decision its share in the step and
+        its treatment by the aggregation rule.
 
         Raises:
             RemoteProtocolError: The result does not have one share and one treatment for each aggregated update.
@@ -365,12 +368,16 @@ class ClosedRound:
                 return proposal  # this saves hashing all decisions again
 
         decisions = list(self.body.decisions)
-        indices = [index for index, item in enumerate(decisions) if item.is_aggregated]
-        if not len(indices) == len(result.shares) == len(result.treatments):
+        aggregated_indices = [index for index, decision in enumerate(decisions) if decision.is_aggregated]
+        if not len(aggregated_indices) == len(result.shares) == len(result.treatments):
             actual = f"{len(result.shares)} shares and {len(result.treatments)} treatments"
-            raise RemoteProtocolError("ROUND-13", f"a share and a treatment for each of {len(indices)} updates", actual)
+            raise RemoteProtocolError(
+                "ROUND-13",
+                expected=f"a share and a treatment for each of {len(aggregated_indices)} updates",
+                actual=actual,
+            )
 
-        for index, share, treatment in zip(indices, result.shares, result.treatments, strict=True):
+        for index, share, treatment in zip(aggregated_indices, result.shares, result.treatments, strict=True):
             decisions[index] = replace_fields(decisions[index], share=share, treatment=treatment)
         body = replace(self.body, decisions=tuple(decisions))
 
@@ -387,7 +394,7 @@ class ClosedRound:
 
 
 def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
-    """Return the round of a block as it was when it closed."""
+    """Return the round of a block as it was when it closed, that is, without the results of its aggregation."""
     template = replace(
         block.header,
         decisions_root=NO_DIGEST,
@@ -504,22 +511,22 @@ class ChainState:
         return compute_header_digest(self.head.header)
 
 
-def build_round_view(state: ChainState, decided: Sequence[UpdateHeader]) -> RoundView:
+def build_round_view(state: ChainState, decided_headers: Sequence[UpdateHeader]) -> RoundView:
     """Return the input of the sync policy if exactly these updates are decided."""
     last_body = state.head.body if state.closed is None else state.closed.body
-    trainers = {header.trainer for header in decided}
+    trainers = {header.trainer for header in decided_headers}
 
     return RoundView(
         active=_get_awaited_trainers(state, trainers),
         decided_trainers=tuple(sorted(trainers)),
-        decided_updates=len(decided),
+        decided_updates=len(decided_headers),
         step=state.core.step,
         decided_at_step=state.core.decided_at_step,
         finished_at_step=state.core.finished_at_step,
         arrivals_ms=last_body.arrivals_ms if get_scheme(state.params.sync).reads_arrivals else (),
         known={
             "round": state.core.height + 1,
-            "updates": Lazy(describe_arrivals, state.params, state.core.height, decided),
+            "updates": Lazy(describe_arrivals, state.params, state.core.height, decided_headers),
             "trainers": Lazy(describe_trainers, state.core.trust, state.core.trainers),
         },
         rule_state=state.core.scheme_state,
@@ -547,43 +554,49 @@ def get_active_trainers(state: ChainState) -> tuple[bytes, ...]:
         trainers = state.core.trainers
         return tuple(key for key in state.core.samples[height] if is_available(state.params, trainers[key]))
 
-    expired = height - state.params.sync.liveness_rounds
+    expired_height = height - state.params.sync.liveness_rounds
     by_invitation = state.params.admission.mode == "invite"
 
-    # This runs after every record, so it makes no call for each trainer.
-    active = []
+    # This runs after every record, so the conditions are inline and cost no function call for each trainer.
+    active_trainers = []
     for trainer, entry in state.core.trainers.items():
-        was_accepted = entry.last_accepted_height is not None and entry.last_accepted_height > expired
-        if was_accepted or (entry.last_scored_height is not None and entry.last_scored_height > expired):
-            active.append(trainer)
-        elif entry.admitted_height > expired:
+        was_accepted = entry.last_accepted_height is not None and entry.last_accepted_height > expired_height
+        if was_accepted or (entry.last_scored_height is not None and entry.last_scored_height > expired_height):
+            active_trainers.append(trainer)
+        elif entry.admitted_height > expired_height:
             is_expected = entry.by_genesis or (by_invitation and entry.admitted_height < height)
             if is_expected:
-                active.append(trainer)
-    return tuple(sorted(active))
+                active_trainers.append(trainer)
+    return tuple(sorted(active_trainers))
 
 
-def _get_awaited_trainers(state: ChainState, decided: set[bytes]) -> tuple[bytes, ...]:
+def _get_awaited_trainers(state: ChainState, decided_trainers: set[bytes]) -> tuple[bytes, ...]:
     """Return the trainers that the open round waits for, in ascending order of key (SYNC-21).
 
-    An absent trainer with a ``decided`` update still counts, so that the round can close after all trainers have left.
+    An absent trainer with a decided update still counts, so that the round can close after all trainers have left.
     """
     trainers = state.core.trainers
-    expected = get_active_trainers(state)
+    expected_trainers = get_active_trainers(state)
     cohort = state.core.cohort
 
     if cohort is not None:
-        # A trainer that has announced a new key can no longer mask with the cohort's (MASK-3).
-        keys = state.core.masking_keys
+        # With secure aggregation, the round waits for the cohort. A trainer that has announced a new key no longer has
+        # the key that the cohort lists, so it cannot mask an update (MASK-3).
+        masking_keys = state.core.masking_keys
         members = cohort.trainers.items()
-        expected = tuple(key for key, own in members if key in decided or own.masking_key == keys[key].key)
+        expected_trainers = tuple(
+            key for key, member in members if key in decided_trainers or member.masking_key == masking_keys[key].key
+        )
     elif state.core.height not in state.core.samples:
-        # Under bsp, a slow trainer could never become active again if no round waited for its first update.
-        returned = [key for key, entry in trainers.items() if entry.returns and is_available(state.params, entry)]
-        if returned:
-            expected = tuple(sorted({*expected, *returned}))
+        # Trainers that have announced their return are awaited too. Under the scheme ``bsp``, a slow trainer could
+        # never become active again if no round waited for its first update.
+        returned_trainers = [
+            key for key, entry in trainers.items() if entry.returns and is_available(state.params, entry)
+        ]
+        if returned_trainers:
+            expected_trainers = tuple(sorted({*expected_trainers, *returned_trainers}))
 
-    return tuple([key for key in expected if key in decided or trainers[key].status not in _ABSENT])
+    return tuple([key for key in expected_trainers if key in decided_trainers or trainers[key].status not in _ABSENT])
 
 
 def exceeds_norm_bound(state: ChainState, header: UpdateHeader) -> bool:
@@ -652,15 +665,15 @@ def build_initial_state(genesis: Genesis) -> ChainState:
 
 
 def build_closed_state(
-    genesis: Genesis, known: Reconfigurations, parent: CertifiedHeader, block: Block, core: CoreState
+    genesis: Genesis, reconfigurations: Reconfigurations, parent: CertifiedHeader, block: Block, core: CoreState
 ) -> ChainState:
     """Return the state right after the round of ``block`` closed, without the log before (CHAIN-20, CHAIN-21).
 
-    The caller has checked that quorums signed both headers and all reconfigurations in ``known``.
+    The caller has checked that quorums signed the block's header, its parent and all the reconfigurations.
 
     Args:
         genesis: The genesis of the block's chain.
-        known: The chain's reconfigurations, at least those before the block.
+        reconfigurations: The chain's reconfigurations, at least those before the block.
         parent: The header before the block. For block 1, the genesis is used instead.
         block: The block with its body. It needs no certificate.
         core: The core state to which the block's header commits.
@@ -668,9 +681,9 @@ def build_closed_state(
     Raises:
         VerificationError: ``parent``, the body or ``core`` is not the one that the block's header names.
     """
-    initial = build_initial_state(genesis)
+    initial_state = build_initial_state(genesis)
     header = block.header
-    head = Block(parent.header, parent.certificate, EMPTY_BODY) if header.height > 1 else initial.head
+    head = Block(parent.header, parent.certificate, EMPTY_BODY) if header.height > 1 else initial_state.head
 
     if (head.height + 1, compute_header_digest(head.header)) != (header.height, header.parent):
         raise VerificationError(header.height, "CHAIN-8", "the block does not follow the header before it")
@@ -680,13 +693,13 @@ def build_closed_state(
     if compute_digest(core) != header.state:
         raise VerificationError(header.height, "CHAIN-20", "the state in the checkpoint is not the one in the header")
 
-    _, configuration = find_configuration(genesis, known, header.height)
+    _, configuration = find_configuration(genesis, reconfigurations, header.height)
     return replace(
-        initial,
+        initial_state,
         head=head,
         core=core,
         configuration=configuration,
-        reconfigurations=tuple(item for item in known if item.header.height < header.height),
+        reconfigurations=tuple(certified for certified in reconfigurations if certified.header.height < header.height),
         closed=build_closed_round(block, configuration.params),
     )
 
@@ -704,5 +717,5 @@ def decode_state(data: bytes, digest: bytes) -> CoreState:
     """
     actual = compute_state_digest(data)
     if actual != digest:
-        raise RemoteProtocolError("CHAIN-8", f"the state {digest.hex()[:12]}", actual.hex()[:12])
+        raise RemoteProtocolError("CHAIN-8", expected=f"the state {digest.hex()[:12]}", actual=actual.hex()[:12])
     return decode(CoreState, data)

@@ -85,7 +85,9 @@ _RECOVERY_PIECE = get_record_type(RecoveryPiece)
 def _get_closed(state: ChainState, height: int) -> ClosedRound:
     if state.closed is None or state.closed.height != height:
         waiting = "no closed round" if state.closed is None else f"height {state.closed.height}"
-        raise RemoteProtocolError("ROUND-13", f"the height that waits for seals ({waiting})", f"height {height}")
+        raise RemoteProtocolError(
+            "ROUND-13", expected=f"the height that waits for seals ({waiting})", actual=f"height {height}"
+        )
     return state.closed
 
 
@@ -98,22 +100,22 @@ def apply_ready(state: ChainState, ready: Ready) -> ChainState:
         RemoteProtocolError: The height is not that of the closed round, the header does not follow from the log and
             this result, a header is already locked, or the validator has already sent the same result.
     """
-    closed = _get_closed(state, ready.height)
-    proposal = closed.build_proposal(ready.result)
+    closed_round = _get_closed(state, ready.height)
+    proposal = closed_round.build_proposal(ready.result)
 
     if compute_header_digest(proposal.header) != ready.header:
         raise RemoteProtocolError(
-            "ROUND-13", "the header that the log and this result determine", ready.header.hex()[:12]
+            "ROUND-13", expected="the header that the log and this result determine", actual=ready.header.hex()[:12]
         )
-    if closed.locked is not None:
-        raise RemoteProtocolError("ROUND-14", "a header not yet locked", "a locked one")
-    if closed.readys.get(ready.validator) == proposal:
-        raise RemoteProtocolError("ROUND-13", "a new result", "the same ready again")
+    if closed_round.locked is not None:
+        raise RemoteProtocolError("ROUND-14", expected="a header not yet locked", actual="a locked one")
+    if closed_round.readys.get(ready.validator) == proposal:
+        raise RemoteProtocolError("ROUND-13", expected="a new result", actual="the same ready again")
 
-    readys = {**closed.readys, ready.validator: proposal}
-    agreeing = sum(item.header == proposal.header for item in readys.values())
-    locked = proposal if agreeing >= state.quorum else None
-    return replace(state, closed=replace(closed, readys=readys, locked=locked))
+    readys = {**closed_round.readys, ready.validator: proposal}
+    num_agreeing = sum(other.header == proposal.header for other in readys.values())
+    locked = proposal if num_agreeing >= state.quorum else None
+    return replace(state, closed=replace(closed_round, readys=readys, locked=locked))
 
 
 def apply_seal(state: ChainState, seal: Seal) -> ChainState:
@@ -123,21 +125,23 @@ def apply_seal(state: ChainState, seal: Seal) -> ChainState:
         RemoteProtocolError: The seal has another height, it signs another header than the locked one, or the validator
             has already sealed this block.
     """
-    closed = _get_closed(state, seal.height)
-    if closed.locked is None:
-        raise RemoteProtocolError("ROUND-15", "a seal after a quorum of readys", "a header not yet locked")
-    header = closed.locked.header
+    closed_round = _get_closed(state, seal.height)
+    if closed_round.locked is None:
+        raise RemoteProtocolError(
+            "ROUND-15", expected="a seal after a quorum of readys", actual="a header not yet locked"
+        )
+    header = closed_round.locked.header
     if seal.header != compute_header_digest(header):
-        raise RemoteProtocolError("ROUND-15", "the locked header", seal.header.hex()[:12])
-    if seal.validator in closed.seals:
-        raise RemoteProtocolError("ROUND-15", "one seal per validator and height", "a second one")
+        raise RemoteProtocolError("ROUND-15", expected="the locked header", actual=seal.header.hex()[:12])
+    if seal.validator in closed_round.seals:
+        raise RemoteProtocolError("ROUND-15", expected="one seal per validator and height", actual="a second one")
 
-    seals = {**closed.seals, seal.validator: seal}
+    seals = {**closed_round.seals, seal.validator: seal}
     if len(seals) < state.quorum:
-        return replace(state, closed=replace(closed, seals=seals))
+        return replace(state, closed=replace(closed_round, seals=seals))
 
     certificate = tuple(seals[validator] for validator in sorted(seals))
-    head = Block(header, certificate, closed.locked.body)
+    head = Block(header, certificate, closed_round.locked.body)
     return replace(
         state,
         head=head,
@@ -165,15 +169,18 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
     record = _decode_log_record(data)
     _validate_sender(state, record)
     if state.is_reconfiguring and not isinstance(record, Ready | Seal | RecoveryPiece):
-        raise RemoteProtocolError("CHAIN-16", "a ready or a seal while the configuration changes", "another record")
+        raise RemoteProtocolError(
+            "CHAIN-16", expected="a ready or a seal while the configuration changes", actual="another record"
+        )
 
-    after = TRANSITIONS[type(record)].apply(state, record)
-    if isinstance(record, RecoveryPiece) and not after.recovery:
-        return after  # the recovered round has its own position and log digest
+    next_state = TRANSITIONS[type(record)].apply(state, record)
+    has_completed_recovery = isinstance(record, RecoveryPiece) and not next_state.recovery
+    if has_completed_recovery:
+        return next_state  # the recovered round has its own position and log digest
 
     # The record is counted before the round can close, because the header names the position of its closing record.
     core = replace(
-        after.core,
+        next_state.core,
         position=state.core.position + 1,
         log_digest=compute_log_digest(state.core.log_digest, data),
     )
@@ -181,16 +188,18 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
     if isinstance(record, Signed) and record.sender in core.absent:
         core = replace(core, absent=tuple(key for key in core.absent if key != record.sender))
 
-    return close_if_due(replace(after, core=core))
+    return close_if_due(replace(next_state, core=core))
 
 
 def _decode_log_record(data: bytes) -> LogRecord:
     if len(data) > MAX_RECORD_BYTES:
-        raise RemoteProtocolError("WIRE-11", f"at most {MAX_RECORD_BYTES} bytes", f"{len(data)} bytes")
+        raise RemoteProtocolError("WIRE-11", expected=f"at most {MAX_RECORD_BYTES} bytes", actual=f"{len(data)} bytes")
 
     record = decode_record(data)
     if isinstance(record, UpdateHeader | UpdateChunk):
-        raise RemoteProtocolError("WIRE-12", "a record of the log", f"{type(record).__name__} of the updates topic")
+        raise RemoteProtocolError(
+            "WIRE-12", expected="a record of the log", actual=f"{type(record).__name__} of the updates topic"
+        )
     return record
 
 
@@ -253,11 +262,13 @@ def _validate_sender(state: ChainState, record: LogRecord) -> None:
     if not isinstance(record, Signed):
         return
     if record.chain != state.chain:
-        raise RemoteProtocolError("WIRE-9", f"chain {state.chain.hex()[:12]}", record.chain.hex()[:12])
+        raise RemoteProtocolError("WIRE-9", expected=f"chain {state.chain.hex()[:12]}", actual=record.chain.hex()[:12])
     if not _may_send(state, record):
-        raise RemoteProtocolError("ROUND-1", "a validator in force", record.sender.hex()[:12])
+        raise RemoteProtocolError("ROUND-1", expected="a validator in force", actual=record.sender.hex()[:12])
     if not verify_message(record):
-        raise RemoteProtocolError("WIRE-9", f"a signature of {record.sender.hex()[:12]}", "an invalid one")
+        raise RemoteProtocolError(
+            "WIRE-9", expected=f"a signature of {record.sender.hex()[:12]}", actual="an invalid one"
+        )
 
 
 def _may_send(state: ChainState, record: Signed) -> bool:
@@ -286,13 +297,16 @@ def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
         return apply_grace_timeout(state, timeout)
 
     core = state.core
-    if state.closed is not None or timeout.height != core.height + 1 or timeout.step != core.step:
+    is_for_open_round = state.closed is None and timeout.height == core.height + 1
+    if not is_for_open_round or timeout.step != core.step:
         open_round = "none open" if state.closed is not None else f"height {core.height + 1}, step {core.step}"
         raise RemoteProtocolError(
-            "ROUND-17", f"the open round ({open_round})", f"height {timeout.height}, step {timeout.step}"
+            "ROUND-17",
+            expected=f"the open round ({open_round})",
+            actual=f"height {timeout.height}, step {timeout.step}",
         )
     if timeout.validator in core.timeouts or timeout.validator in core.muted:
-        raise RemoteProtocolError("ROUND-17", "one timeout per validator and step", "a second one")
+        raise RemoteProtocolError("ROUND-17", expected="one timeout per validator and step", actual="a second one")
 
     timeouts = tuple(sorted((*core.timeouts, timeout.validator)))
     if len(timeouts) < state.quorum:

@@ -79,7 +79,8 @@ class StateTree:
         self._leaves = [encode(leaf) for leaf in _build_leaves(core, self._keys)]
         self._tree = MerkleTree([leaf_hash(leaf) for leaf in self._leaves])
 
-        common = replace(
+        # Every trainer receives the summary, so it omits what the leaves hold and what trainers do not need.
+        shared_core = replace(
             core,
             trust=TrustState(),
             trainers={},
@@ -95,7 +96,7 @@ class StateTree:
             selection_state=b"",
             samples=dict.fromkeys(core.samples, ()),
         )
-        self.summary = StateSummary(common, len(core.trainers), len(self._leaves), self._tree.root)
+        self.summary = StateSummary(shared_core, len(core.trainers), len(self._leaves), self._tree.root)
 
     def prove(self, keys: Collection[bytes]) -> StateProof:
         """Return the proof of what the state has about these keys of 32 bytes."""
@@ -106,24 +107,28 @@ class StateTree:
 
 
 def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
-    drawn: dict[bytes, list[int]] = defaultdict(list)
+    """Yield the Merkle leaf of each of the sorted ``keys``: what the state holds about that trainer or invitation."""
+    drawn_bases: dict[bytes, list[int]] = defaultdict(list)
     for base, sample in sorted(core.samples.items()):
         for key in sample:
-            drawn[key].append(base)
+            drawn_bases[key].append(base)
 
-    # Identities sort by trainer, base and k, so each trainer's newest one is entered last.
+    # An update's identity sorts by trainer, base height and k. So in these dicts, a trainer's newest identity
+    # overwrites its older ones.
     identities = sorted(core.known.items())
-    newest = {header.trainer: identity for identity, header in identities}
-    accepted = {header.trainer: identity for identity, header in identities if header.accepted_height is not None}
+    newest_identities = {header.trainer: identity for identity, header in identities}
+    accepted_identities = {
+        header.trainer: identity for identity, header in identities if header.accepted_height is not None
+    }
 
     for key, next_key in zip_longest(keys, keys[1:]):
-        known = {}
-        pending = None
-        if key in newest:
-            known[newest[key]] = core.known[newest[key]]
-            pending = core.pending.get(core.known[newest[key]].update)
-        if key in accepted:
-            known[accepted[key]] = core.known[accepted[key]]
+        known_headers = {}
+        pending_update = None
+        if key in newest_identities:
+            known_headers[newest_identities[key]] = core.known[newest_identities[key]]
+            pending_update = core.pending.get(core.known[newest_identities[key]].update)
+        if key in accepted_identities:
+            known_headers[accepted_identities[key]] = core.known[accepted_identities[key]]
 
         yield StateLeaf(
             key=key,
@@ -132,9 +137,9 @@ def _build_leaves(core: CoreState, keys: list[bytes]) -> Iterable[StateLeaf]:
             removed=core.removed.get(key),
             invitations=core.invitations.get(key),
             name=core.names.get(key),
-            drawn=tuple(drawn[key]),
-            known=known,
-            pending=pending,
+            drawn=tuple(drawn_bases[key]),
+            known=known_headers,
+            pending=pending_update,
         )
 
 
@@ -151,11 +156,11 @@ def read_state_proof(proof: StateProof, header: Header, keys: Collection[bytes])
     """
     leaves = _check_leaves(proof, header)
 
-    starts = [leaf.key for leaf in leaves]
+    leaf_keys = [leaf.key for leaf in leaves]
     for key in keys:
-        at = bisect.bisect_right(starts, key) - 1
-        if at < 0 or not _covers(leaves[at], key):
-            raise RemoteProtocolError("CHAIN-47", f"a leaf for the key {key.hex()[:12]}", "none")
+        index = bisect.bisect_right(leaf_keys, key) - 1
+        if index < 0 or not _covers(leaves[index], key):
+            raise RemoteProtocolError("CHAIN-47", expected=f"a leaf for the key {key.hex()[:12]}", actual="none")
 
     core = proof.summary.core
     return replace(
@@ -179,10 +184,14 @@ def _check_leaves(proof: StateProof, header: Header) -> list[StateLeaf]:
     """Check that a proof belongs to ``header``, and return its distinct leaves in the order of their keys."""
     summary = proof.summary
     if compute_digest(summary) != header.summary:
-        raise RemoteProtocolError("CHAIN-47", f"the summary of block {header.height}", "another")
-    for item in proof.leaves:
-        if not verify_inclusion(item.leaf, item.inclusion.index, summary.num_leaves, item.inclusion.path, summary.root):
-            raise RemoteProtocolError("CHAIN-47", f"a leaf of the state of block {header.height}", "another")
+        raise RemoteProtocolError("CHAIN-47", expected=f"the summary of block {header.height}", actual="another")
+    for proven in proof.leaves:
+        if not verify_inclusion(
+            proven.leaf, proven.inclusion.index, summary.num_leaves, proven.inclusion.path, summary.root
+        ):
+            raise RemoteProtocolError(
+                "CHAIN-47", expected=f"a leaf of the state of block {header.height}", actual="another"
+            )
 
-    # An encoded leaf begins with its key.
-    return [decode(StateLeaf, leaf) for leaf in sorted({item.leaf for item in proof.leaves})]
+    # An encoded leaf begins with its key, so sorting the bytes sorts by key.
+    return [decode(StateLeaf, leaf) for leaf in sorted({proven.leaf for proven in proof.leaves})]

@@ -70,7 +70,7 @@ class Selection:
         self.state = b"" if name in SELECTIONS else state
 
     def select(self, sync: SyncParams, active: tuple[bytes, ...], seed: int) -> Sequence[bytes]:
-        """Return some of the ``active`` trainers, and change ``state`` (SYNC-28).
+        """Return the ``active`` trainers that the rule chooses for a round. A plug-in also updates ``state`` (SYNC-28).
 
         Raises:
             UsageError: The plug-in is not allowed, fails, or returns no valid sample.
@@ -79,17 +79,22 @@ class Selection:
         if self._name in SELECTIONS or not active:
             return select_uniformly(context)
 
-        chosen, self.state = call_rule(self._name, context, self.state)
+        chosen_trainers, self.state = call_rule(self._name, context, self.state)
 
-        keys = set(active)
-        needed = min(sync.min_updates, len(active))
-        if not (isinstance(chosen, Collection) and all(type(key) is bytes and key in keys for key in chosen)):
+        active_keys = set(active)
+        num_needed = min(sync.min_updates, len(active))
+        if not (
+            isinstance(chosen_trainers, Collection)
+            and all(type(key) is bytes and key in active_keys for key in chosen_trainers)
+        ):
             raise build_rule_error(self._name, "did not return a list of keys from context.active")
-        if len(set(chosen)) < len(chosen):
+        if len(set(chosen_trainers)) < len(chosen_trainers):
             raise build_rule_error(self._name, "returned a trainer twice, but each trains only once")
-        if len(chosen) < needed:
-            raise build_rule_error(self._name, f"returned {len(chosen)} trainers, but a round needs {needed}")
-        return tuple(chosen)
+        if len(chosen_trainers) < num_needed:
+            raise build_rule_error(
+                self._name, f"returned {len(chosen_trainers)} trainers, but a round needs {num_needed}"
+            )
+        return tuple(chosen_trainers)
 
 
 def draw_sample(
@@ -97,15 +102,22 @@ def draw_sample(
 ) -> tuple[bytes, ...]:
     """Return the trainers that are drawn with this seed, in ascending order of key (SYNC-17)."""
     prefix = tagged("Sample", seed)
-    ranked = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
+    ranked_trainers = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
 
-    active = tuple(key for key in ranked if is_available(params, trainers[key]) and not trainers[key].status.is_absent)
-    chosen = (selection or Selection()).select(params.sync, active, int.from_bytes(seed[:4]))
+    active_trainers = tuple(
+        key for key in ranked_trainers if is_available(params, trainers[key]) and not trainers[key].status.is_absent
+    )
+    chosen_trainers = (selection or Selection()).select(params.sync, active_trainers, int.from_bytes(seed[:4]))
 
-    # The others get their chance to return if they rank before the first active one that is not needed.
-    cutoff = ranked.index(active[len(chosen)]) if len(chosen) < len(active) else len(ranked)
-    returning = set(ranked[:cutoff]).difference(active)
-    return tuple(sorted(returning.union(chosen)))
+    # Unavailable and absent trainers are drawn in addition, so that they can return. They must rank before the first
+    # active trainer that a uniform sample of this size would leave out.
+    cutoff = (
+        ranked_trainers.index(active_trainers[len(chosen_trainers)])
+        if len(chosen_trainers) < len(active_trainers)
+        else len(ranked_trainers)
+    )
+    returning_trainers = set(ranked_trainers[:cutoff]).difference(active_trainers)
+    return tuple(sorted(returning_trainers.union(chosen_trainers)))
 
 
 def draw_next_sample(
@@ -129,15 +141,15 @@ def draw_next_sample(
     if not params.sync.draws_samples:
         return {}
 
-    oldest = get_oldest_base(params.sync, base)
-    kept = {
+    oldest_base = get_oldest_base(params.sync, base)
+    kept_samples = {
         height: sample
         for height, sample in samples.items()
-        if height >= oldest and _is_needed(sample, height, trainers)
+        if height >= oldest_base and _is_needed(sample, height, trainers)
     }
 
-    drawn = tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed, selection)
-    return {**kept, base: drawn}
+    new_sample = tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed, selection)
+    return {**kept_samples, base: new_sample}
 
 
 def _is_needed(sample: tuple[bytes, ...], base: int, trainers: Mapping[bytes, TrainerEntry]) -> bool:

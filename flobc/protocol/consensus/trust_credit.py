@@ -29,22 +29,23 @@ def credit_round(state: ChainState, body: Body, evidence: Mapping[int, int]) -> 
     core = state.core
     known_to_differ = set(state.params.scoring.known_to_differ)
 
-    results = []
+    judged_updates = []
     for index, update in describe_judged(state.params, body).items():
         if update.trainer in core.convicted:
             continue
         if index not in evidence:
             evidence_ppm = PPM if update.accepted else -MAX_EVIDENCE
         elif update.trainer in known_to_differ:
-            # TRUST-25. With 0 in place of a usual update's evidence, trust lost before a plan would hardly return.
+            # A trainer whose data is declared to differ gets at least the evidence of a usual update (TRUST-25). With a
+            # floor of 0, the trust that it lost before a plan declared this would hardly return.
             evidence_ppm = max(evidence[index], PPM)
         else:
             evidence_ppm = evidence[index]
-        results.append(replace_fields(update, evidence_ppm=evidence_ppm))
-    results += [_describe_conviction(trainer, core.height) for trainer in core.convicted]
+        judged_updates.append(replace_fields(update, evidence_ppm=evidence_ppm))
+    judged_updates += [_describe_conviction(trainer, core.height) for trainer in core.convicted]
 
     trainers = Lazy(describe_trainers, core.trust, core.trainers)
-    return credit(state.params.trust, core.trust, tuple(results), core.height + 1, trainers=trainers)
+    return credit(state.params.trust, core.trust, tuple(judged_updates), core.height + 1, trainers=trainers)
 
 
 def _describe_conviction(trainer: bytes, base_height: int) -> Update:

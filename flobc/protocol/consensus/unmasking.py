@@ -42,30 +42,35 @@ from flobc.protocol.trust import WEIGHT_ONE
 
 
 def start_unmasking(state: ChainState, cohort: Cohort, body: Body, closing: Closing) -> ScoringRound:
-    """Return the round with its list and its weights. No pass begins before the sum is open (MASK-8)."""
+    """Fix which masked updates a round adds up, and their weights. Return the round that waits to be unmasked.
+
+    The accepted updates form the round's *list*. No scoring pass begins before validators have opened its sum (MASK-8).
+    """
     pairs = zip(body.decisions, body.headers, strict=True)
-    accepted = {header.trainer: header for decision, header in pairs if decision.reason is Reason.ACCEPTED}
-    listed = dict(sorted(accepted.items()))
+    accepted_headers = {header.trainer: header for decision, header in pairs if decision.reason is Reason.ACCEPTED}
+    listed_headers = dict(sorted(accepted_headers.items()))
 
     # Trainers have already multiplied their updates by their levels. Only the common divisor is left to choose.
     levels = {key: entry.levels for key, entry in cohort.trainers.items()}
     active_levels = sum(levels.get(key, 0) for key in get_active_trainers(state))
     min_divisor = divide_up(active_levels * state.params.weights.min_total_weight_ppm, PPM)
-    divisor = max(sum(levels[key] for key in listed), min_divisor)
+    divisor = max(sum(levels[key] for key in listed_headers), min_divisor)
 
     decisions = list(body.decisions)
     for index, decision in enumerate(decisions):
         if decision.reason is Reason.ACCEPTED:
             decisions[index] = replace(decision, weight=WEIGHT_ONE * levels[decision.trainer] // divisor)
-    updates = set_decisions(body, decisions)
+    weighed_body = set_decisions(body, decisions)
 
-    ids = b"".join(header.update_id for header in listed.values())
+    ids = b"".join(header.update_id for header in listed_headers.values())
     digest = hashlib.sha256(tagged("MaskedList", state.head_digest + ids)).digest()
-    masked = MaskedList(cohort, listed, digest, divisor)
+    masked_list = MaskedList(cohort, listed_headers, digest, divisor)
 
-    planned, first_pass = plan_pass(state, updates)
+    planned_body, first_pass = plan_pass(state, weighed_body)
     height = state.core.height + 1
-    return ScoringRound(height, state.params, closing, updates, body=planned, current=first_pass, masked=masked)
+    return ScoringRound(
+        height, state.params, closing, weighed_body, body=planned_body, current=first_pass, masked=masked_list
+    )
 
 
 def can_open(state: ChainState, scoring: ScoringRound, masked: MaskedList) -> bool:
@@ -90,9 +95,11 @@ def _get_list(state: ChainState, record: Endorsement | SeedShares, rule: str) ->
     """Return the round and the list that a record names, after checking that its sender is in the cohort."""
     scoring = state.scoring
     if scoring is None or scoring.masked is None or scoring.masked.digest != record.list_digest:
-        raise RemoteProtocolError(rule, "the list that waits to be opened", record.list_digest.hex()[:12])
+        raise RemoteProtocolError(
+            rule, expected="the list that waits to be opened", actual=record.list_digest.hex()[:12]
+        )
     if record.validator not in scoring.masked.cohort.validators:
-        raise RemoteProtocolError(rule, "a validator of the cohort", record.validator.hex()[:12])
+        raise RemoteProtocolError(rule, expected="a validator of the cohort", actual=record.validator.hex()[:12])
     return scoring, scoring.masked
 
 
@@ -104,9 +111,9 @@ def apply_endorsement(state: ChainState, record: Endorsement) -> ChainState:
     """
     scoring, masked = _get_list(state, record, "MASK-9")
     if record.height != scoring.height:
-        raise RemoteProtocolError("MASK-9", f"height {scoring.height}", f"height {record.height}")
+        raise RemoteProtocolError("MASK-9", expected=f"height {scoring.height}", actual=f"height {record.height}")
     if record.validator in masked.endorsers or is_certified(state, masked):
-        raise RemoteProtocolError("MASK-9", "one endorsement per validator, until a quorum", "one more")
+        raise RemoteProtocolError("MASK-9", expected="one endorsement per validator, until a quorum", actual="one more")
 
     masked = replace(masked, endorsers=(*masked.endorsers, record.validator))
     return replace(state, scoring=replace(scoring, masked=masked))
@@ -124,7 +131,9 @@ def is_true_item(masked: MaskedList, validator: bytes, header: UpdateHeader, ite
 
 
 def apply_seed_shares(state: ChainState, record: SeedShares) -> ChainState:
-    """Add a validator's shares. With a quorum of them for each update, open the sum (MASK-10, MASK-11).
+    """Add a validator's secret shares of the mask seeds. Open the sum once a quorum has sent them (MASK-10, MASK-11).
+
+    The record has one *item* for each update in the sum: the validator's shares of the seeds of that update's trainer.
 
     Raises:
         RemoteProtocolError: The list is not certified, the record is the validator's second, or a share is not the one
@@ -132,19 +141,24 @@ def apply_seed_shares(state: ChainState, record: SeedShares) -> ChainState:
     """
     scoring, masked = _get_list(state, record, "MASK-10")
     if not is_certified(state, masked) or record.validator in masked.shares:
-        raise RemoteProtocolError("MASK-10", "one record per validator, for a certified list", "another")
+        raise RemoteProtocolError(
+            "MASK-10", expected="one record per validator, for a certified list", actual="another"
+        )
 
-    # An item is empty if the trainer gave this validator a false box.
+    # An item is empty if the shares that the trainer encrypted for this validator were not those that it signed.
     headers = masked.headers.values()
     if len(record.items) != len(headers) or not any(record.items):
-        raise RemoteProtocolError("MASK-10", f"items for {len(headers)} updates", f"{sum(map(bool, record.items))}")
+        raise RemoteProtocolError(
+            "MASK-10", expected=f"items for {len(headers)} updates", actual=f"{sum(map(bool, record.items))}"
+        )
     for header, item in zip(headers, record.items, strict=True):
         if item and not is_true_item(masked, record.validator, header, item):
-            raise RemoteProtocolError("MASK-10", "the shares that the trainer signed", "others")
+            raise RemoteProtocolError("MASK-10", expected="the shares that the trainer signed", actual="others")
 
     masked = replace(masked, shares={**masked.shares, record.validator: record.items})
     items_by_update = zip(*masked.shares.values(), strict=True)
-    if any(sum(map(bool, items)) < state.quorum for items in items_by_update):
+    lacks_shares = any(sum(map(bool, items)) < state.quorum for items in items_by_update)
+    if lacks_shares:
         return replace(state, scoring=replace(scoring, masked=masked))
 
     unmasking = _open_sum(masked, state.quorum)
@@ -157,45 +171,65 @@ def apply_seed_shares(state: ChainState, record: SeedShares) -> ChainState:
 
 
 def _open_sum(masked: MaskedList, quorum: int) -> Unmasking | None:
-    """Return what opens the list's sum, or None if the seeds do not remove the masks from its peaks (MASK-11)."""
+    """Rebuild the seeds of the masks that do not cancel in the sum, each from a quorum of secret shares (MASK-11).
+
+    Returns:
+        The seeds, with what else is needed to decode the sum. None if the seeds fail to remove the masks.
+    """
     cohort = masked.cohort
-    holders = {validator: number for number, validator in enumerate(cohort.validators, 1)}
+    holder_numbers = {validator: number for number, validator in enumerate(cohort.validators, 1)}
 
-    found = []
+    rebuilt_seeds = []
     for position, trainer in enumerate(masked.headers):
-        items = [(holders[key], own[position]) for key, own in masked.shares.items() if own[position]]
-        opened = list_opened(cohort, trainer, masked.headers)
-        for place, other in enumerate(cohort.trainers):
-            if opened[place]:
-                seed = combine_shares({holder: item[place] for holder, item in items[:quorum]})
-                found.append((trainer, other, seed))
-    seeds = sort_seeds(found)
+        numbered_items = [
+            (holder_numbers[key], validator_items[position])
+            for key, validator_items in masked.shares.items()
+            if validator_items[position]
+        ]
+        is_seed_opened = list_opened(cohort, trainer, masked.headers)
+        for place, peer in enumerate(cohort.trainers):
+            if is_seed_opened[place]:
+                seed = combine_shares({holder: item[place] for holder, item in numbered_items[:quorum]})
+                rebuilt_seeds.append((trainer, peer, seed))
+    seeds = sort_seeds(rebuilt_seeds)
 
-    # Each trainer masks a 0 after its peaks. So the last sum is 0 if the seeds are the true ones.
-    *peaks, check = _open_peaks(masked.headers.values(), seeds)
-    if check != 0:
+    # Each trainer masks a 0 after its peaks as a check value. The true seeds turn the sum of these back into 0.
+    *peaks, check_value = _open_peaks(masked.headers.values(), seeds)
+    if check_value != 0:
         return None
     return Unmasking(seeds, cohort.exponents, masked.divisor, tuple(peaks))
 
 
 def _open_peaks(headers: Iterable[UpdateHeader], seeds: Seeds) -> tuple[int, ...]:
-    stated = (header.masking.peaks for header in headers if header.masking is not None)
-    return mask_peaks([sum(column) for column in zip_longest(*stated, fillvalue=0)], seeds.negate())
+    """Add up the masked peaks in these update headers, position by position, and subtract the masks of ``seeds``."""
+    masked_peaks = (header.masking.peaks for header in headers if header.masking is not None)
+    return mask_peaks([sum(column) for column in zip_longest(*masked_peaks, fillvalue=0)], seeds.negate())
 
 
 def find_unmasking_defect(params: ChainParams, body: Body) -> tuple[str, str] | None:
-    """Return why no log can give the sum that a body has opened, as (rule id, reason), or None (MASK-8..MASK-12)."""
+    """Check that a block has unmasked the sum of its updates as the rules allow (MASK-8..MASK-12).
+
+    Returns:
+        The id of the broken rule and a description of the defect. None if there is no defect, or if the block has
+        unmasked no sum.
+    """
     unmasking = body.unmasking
     if unmasking is None:
         return None
 
+    # The backstop refuses a step only after the sum was opened, so the updates that it held back were in the sum too.
     pairs = zip(body.decisions, body.headers, strict=True)
-    listed = [header for decision, header in pairs if decision.reason in (Reason.ACCEPTED, Reason.BACKSTOP)]
+    summed_headers = [header for decision, header in pairs if decision.reason in (Reason.ACCEPTED, Reason.BACKSTOP)]
 
-    if len(listed) < params.sync.min_updates:
-        return "MASK-8", f"the block opens a sum of {len(listed)} updates, and the minimum is {params.sync.min_updates}"
-    if _open_peaks(listed, unmasking.seeds) != (*unmasking.peaks, 0):
+    min_updates = params.sync.min_updates
+    if len(summed_headers) < min_updates:
+        return "MASK-8", f"the block opens a sum of {len(summed_headers)} updates, and the minimum is {min_updates}"
+
+    # Each trainer masks a 0 after its peaks as a check value. The true seeds turn the sum of these back into 0.
+    expected_sums = (*unmasking.peaks, 0)
+    if _open_peaks(summed_headers, unmasking.seeds) != expected_sums:
         return "MASK-11", "the block's seeds do not remove the masks of its updates"
+
     if any(abs(exponent) > MAX_EXPONENT for exponent in unmasking.exponents):
         return "MASK-12", f"a range is not within 2^-{MAX_EXPONENT} and 2^{MAX_EXPONENT}"
     return None

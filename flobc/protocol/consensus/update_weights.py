@@ -24,35 +24,39 @@ def weigh(state: ChainState, body: Body) -> Body:
     core = state.core
 
     # The claimed numbers of examples, by trainer.
-    accepted: dict[bytes, int] = {}
-    scored: dict[bytes, int] = {}
+    accepted_sizes: dict[bytes, int] = {}
+    scored_sizes: dict[bytes, int] = {}
     for decision, header in zip(body.decisions, body.headers, strict=True):
         if decision.reason is Reason.ACCEPTED:
-            accepted[decision.trainer] = header.num_examples
+            accepted_sizes[decision.trainer] = header.num_examples
         if decision.is_scored and state.params.scoring.has_phase:
-            scored[decision.trainer] = header.num_examples
+            scored_sizes[decision.trainer] = header.num_examples
 
     # Trainers that joint scoring left out do not count as missing. Otherwise they would still shorten the step.
-    missing = set(get_active_trainers(state)) - scored.keys()
-    active = sorted(accepted.keys() | missing)
-    trust = effective_trust(state.params.trust, core.trust, tuple(active))
-    agreed = get_agreed_sizes(state.params.weights)
+    missing_trainers = set(get_active_trainers(state)) - scored_sizes.keys()
+    active_trainers = sorted(accepted_sizes.keys() | missing_trainers)
+    trust = effective_trust(state.params.trust, core.trust, tuple(active_trainers))
+    agreed_sizes = get_agreed_sizes(state.params.weights)
 
-    def build_standing(key: bytes, claimed: int) -> Standing:
+    def build_standing(key: bytes, claimed_size: int) -> Standing:
         is_on_probation = core.trust.entries[key].probation > 0
-        return Standing(trust.get(key, 0), claimed, agreed.get(key, 0), is_on_probation)
+        return Standing(trust.get(key, 0), claimed_size, agreed_sizes.get(key, 0), is_on_probation)
 
     weights = compute_weights(
         state.params.weights,
-        submitters=[build_standing(key, claimed) for key, claimed in accepted.items()],
-        active=[build_standing(key, accepted.get(key, core.trainers[key].num_examples)) for key in active],
-        left_out=[build_standing(key, claimed) for key, claimed in scored.items() if key not in accepted],
+        submitters=[build_standing(key, claimed_size) for key, claimed_size in accepted_sizes.items()],
+        active=[
+            build_standing(key, accepted_sizes.get(key, core.trainers[key].num_examples)) for key in active_trainers
+        ],
+        left_out=[
+            build_standing(key, claimed_size) for key, claimed_size in scored_sizes.items() if key not in accepted_sizes
+        ],
     )
-    by_trainer = dict(zip(accepted, weights, strict=True))
+    trainer_weights = dict(zip(accepted_sizes, weights, strict=True))
 
     decisions = []
     for decision in body.decisions:
-        weight = by_trainer[decision.trainer] if decision.reason is Reason.ACCEPTED else 0
+        weight = trainer_weights[decision.trainer] if decision.reason is Reason.ACCEPTED else 0
         decisions.append(replace_fields(decision, weight=weight))
     return set_decisions(body, decisions)
 
@@ -60,28 +64,31 @@ def weigh(state: ChainState, body: Body) -> Body:
 def _find_usual_norm(state: ChainState, body: Body) -> int:
     """Return the median norm with which a round's updates are compared, or 0 if lengths are not limited (AGG-W10)."""
     pairs = zip(body.decisions, body.headers, strict=True)
-    scored = {decision.trainer: header.norm for decision, header in pairs if decision.is_scored}
-    if not state.params.aggregation.norm_factor_ppm or not scored:
+    round_norms = {decision.trainer: header.norm for decision, header in pairs if decision.is_scored}
+    if not state.params.aggregation.norm_factor_ppm or not round_norms:
         return 0
 
     # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
-    last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
-    known = {key: norm for key, norm in last.items() if norm is not None} | scored
-    return compute_lower_median([known[key] for key in select_established(state, set(known))])
+    last_norms = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
+    norms = {key: norm for key, norm in last_norms.items() if norm is not None} | round_norms
+    return compute_lower_median([norms[key] for key in select_established(state, set(norms))])
 
 
 def clip(state: ChainState, body: Body) -> Body:
-    """Return the body with a factor for each scored update that is longer than its trainer's bound.
+    """Return the body with a clip factor for each scored update whose norm exceeds its trainer's bound (AGG-W10).
+
+    The bound is the trainers' median norm times ``norm_factor_ppm``, adjusted for the trainer's agreed size and for
+    data that is known to differ. A bound of 0 means no limit. The factor shortens the update to the bound.
 
     Neither claims nor weights enter the bound, so a trainer cannot raise it by what it says.
     """
     factor_ppm = state.params.aggregation.norm_factor_ppm
-    median = _find_usual_norm(state, body)
+    median_norm = _find_usual_norm(state, body)
     size_factors_ppm = compute_length_factors(state.params.weights)
 
     decisions = list(body.decisions)
     for index, (decision, header) in enumerate(zip(body.decisions, body.headers, strict=True)):
-        bound = median * factor_ppm * size_factors_ppm.get(decision.trainer, PPM) // PPM**2
+        bound = median_norm * factor_ppm * size_factors_ppm.get(decision.trainer, PPM) // PPM**2
         if decision.trainer in state.params.scoring.known_to_differ:
             bound *= KNOWN_TO_DIFFER_FACTOR
         if decision.is_scored and 0 < bound < header.norm:

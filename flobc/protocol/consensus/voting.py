@@ -56,7 +56,8 @@ def count_payload_chunks(genesis: Genesis) -> int:
 def count_payload_bytes(genesis: Genesis) -> int:
     """Return the size of the largest possible payload (ROUND-2, PRIV-1)."""
     trained = genesis.model.count("train")
-    numbers_bytes = count_trained_bytes(genesis.params, trained) + 4 * (genesis.model.size - trained)
+    untrained_bytes = 4 * (genesis.model.size - trained)  # at most a float32 each
+    numbers_bytes = count_trained_bytes(genesis.params, trained) + untrained_bytes
     box_bytes = get_protection(genesis.params).max_box_bytes
     return numbers_bytes + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + box_bytes
 
@@ -93,7 +94,7 @@ def _has_masked_form(state: ChainState, header: UpdateHeader) -> bool:
     if cohort is None or fields is None:
         return cohort is None and fields is None
 
-    has_peaks = len(fields.peaks) == len(cohort.exponents) + 1
+    has_peaks = len(fields.peaks) == len(cohort.exponents) + 1  # one for each range, and a check value
     return has_peaks and len(fields.share_digests) <= MAX_MASKING_VALIDATORS and not header.norm
 
 
@@ -116,22 +117,24 @@ def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...], votes: di
         return core
 
     pending = dict(core.pending)
-    known = dict(core.known)
+    known_headers = dict(core.known)
     trainers = dict(core.trainers)
     update_list = compute_list_digest(headers)
 
     for place, header in enumerate(headers):
-        update = compute_update_id(header)
+        update_id = compute_update_id(header)
         identity = build_identity_key(header)
-        is_open = identity not in known and is_base_open(state, header.trainer, header.base_height)
-        if not is_open or update not in votes or not is_well_formed(state, header):
+        is_open = identity not in known_headers and is_base_open(state, header.trainer, header.base_height)
+        if not is_open or update_id not in votes or not is_well_formed(state, header):
             continue  # skip only this header: it came too late, and its sender may be honest (ROUND-4)
 
-        pending[update] = PendingUpdate(header, core.position, place, votes={}, update_list=update_list)
-        known[identity] = KnownHeader(update, header.trainer, header.base_height, header.payload_root, core.position)
+        pending[update_id] = PendingUpdate(header, core.position, place, votes={}, update_list=update_list)
+        known_headers[identity] = KnownHeader(
+            update_id, header.trainer, header.base_height, header.payload_root, core.position
+        )
         trainers[header.trainer] = _count_update(trainers[header.trainer], header)
 
-    return replace(core, pending=pending, known=known, trainers=trainers)
+    return replace(core, pending=pending, known=known_headers, trainers=trainers)
 
 
 def _count_update(entry: TrainerEntry, header: UpdateHeader) -> TrainerEntry:
@@ -153,32 +156,36 @@ def is_vote_well_formed(state: ChainState, vote: Verdict) -> bool:
 
 
 def _read_votes(state: ChainState, batch: VoteBatch) -> dict[bytes, CountedVote]:
-    """Return the first well-formed vote of a batch on each update."""
+    """Return the first well-formed vote of a batch on each update, by the update's id."""
     # All updates with one verdict share one vote object, so that closing the round can hash their votes once.
-    by_verdict = {}
+    votes_by_verdict = {}
     for ballot in batch.ballots:
         for verdict in ballot.verdicts:
             if is_vote_well_formed(state, verdict):
-                by_verdict[id(verdict)] = CountedVote(batch.validator, verdict.score, verdict.fault, verdict.elapsed_ms)
+                votes_by_verdict[id(verdict)] = CountedVote(
+                    batch.validator, verdict.score, verdict.fault, verdict.elapsed_ms
+                )
 
     votes: dict[bytes, CountedVote] = {}
-    for update, verdict in unpack_votes(state.core.pending, batch):
-        vote = by_verdict.get(id(verdict))
+    for update_id, verdict in unpack_votes(state.core.pending, batch):
+        vote = votes_by_verdict.get(id(verdict))
         if vote is not None:
-            votes.setdefault(update, vote)
+            votes.setdefault(update_id, vote)
     return votes
 
 
 def _add_votes(core: CoreState, votes: dict[bytes, CountedVote]) -> CoreState:
     """Add each vote that is its validator's first on a pending update. Without any, return ``core`` itself."""
-    changed = {}
-    for update, vote in votes.items():
-        item = core.pending.get(update)
-        if item is not None and vote.validator not in item.votes:
-            with_vote = item.votes | {vote.validator: vote}
-            changed[update] = PendingUpdate(item.header, item.position, item.place, with_vote, item.update_list)
+    changed_updates = {}
+    for update_id, vote in votes.items():
+        update_entry = core.pending.get(update_id)
+        if update_entry is not None and vote.validator not in update_entry.votes:
+            with_vote = update_entry.votes | {vote.validator: vote}
+            changed_updates[update_id] = PendingUpdate(
+                update_entry.header, update_entry.position, update_entry.place, with_vote, update_entry.update_list
+            )
 
-    return replace(core, pending=core.pending | changed) if changed else core
+    return replace(core, pending=core.pending | changed_updates) if changed_updates else core
 
 
 def _add_report(core: CoreState, validator: bytes, report: BaseReport | None) -> CoreState:
@@ -194,15 +201,20 @@ def apply_vote_batch(state: ChainState, batch: VoteBatch) -> ChainState:
         RemoteProtocolError: The batch is too large, its sender is muted, or nothing in it applies.
     """
     if batch.validator in state.core.muted:
-        raise RemoteProtocolError("CHAIN-12", "a validator that did not equivocate", batch.validator.hex()[:12])
+        raise RemoteProtocolError(
+            "CHAIN-12", expected="a validator that did not equivocate", actual=batch.validator.hex()[:12]
+        )
     if len(batch.headers) > MAX_LIST_LENGTH:
-        raise RemoteProtocolError("ROUND-5", f"at most {MAX_LIST_LENGTH} headers", str(len(batch.headers)))
+        raise RemoteProtocolError(
+            "ROUND-5", expected=f"at most {MAX_LIST_LENGTH} headers", actual=str(len(batch.headers))
+        )
 
     votes = _read_votes(state, batch)
     with_headers = _add_headers(state, batch.headers, votes)
     with_votes = _add_votes(with_headers, votes)
     core = _add_report(with_votes, batch.validator, batch.report)
 
-    if core is with_headers:  # a header counts only with a vote
-        raise RemoteProtocolError("ROUND-5", "a vote or report that still applies", "none")
+    # Both steps return their argument if they add nothing. A new header always comes with a vote, so it is covered.
+    if core is with_headers:
+        raise RemoteProtocolError("ROUND-5", expected="a vote or report that still applies", actual="none")
     return replace(state, core=core)

@@ -23,11 +23,11 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.certificates import (
     add_if_reconfiguration,
-    extend,
     find_configuration,
     get_configured_at,
     list_all_validators,
     require_chain,
+    verify_certified_headers,
 )
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Configuration
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
@@ -95,9 +95,11 @@ class LightClient:
                 height, "CHAIN-8", f"the block at height {height} claims to be block {header.height}"
             )
         if header.parent != parent:
-            named = header.parent.hex()[:12]
+            named_parent = header.parent.hex()[:12]
             raise VerificationError(
-                height, "CHAIN-8", f"the block names parent {named}, but block {height - 1} is {parent.hex()[:12]}"
+                height,
+                "CHAIN-8",
+                f"the block names parent {named_parent}, but block {height - 1} is {parent.hex()[:12]}",
             )
 
         self.require_certified(header, certificate)
@@ -142,23 +144,31 @@ class LightClient:
         """
         if known is None:
             known = self.reconfigurations
-        extended = extend(self.genesis, self._initial.chain, known, items)
+        extended = verify_certified_headers(self.genesis, self._initial.chain, known, items)
         if len(extended) > len(self.reconfigurations):  # another thread may have learnt more meanwhile
             self.reconfigurations = extended
 
     def _fetch_missing(self, known: Reconfigurations, header: Header) -> list[CertifiedHeader]:
-        """Return the unknown reconfigurations before ``header``, oldest first. They are not checked yet."""
-        missing: list[CertifiedHeader] = []
-        later = header
-        while get_configured_at(known) < later.configured_at < later.height:
-            item = self._find(later.configured_at) if len(missing) < MAX_RECONFIGURATIONS else None
-            if item is None or item.header.height != later.configured_at:
+        """Fetch the reconfigurations between the ``known`` ones and ``header``, and return them oldest first.
+
+        Each header names the block that appointed its validators (``configured_at``). This follows these links back to
+        a known reconfiguration. The certificates are not checked yet.
+        """
+        missing_headers: list[CertifiedHeader] = []
+        later_header = header
+        while get_configured_at(known) < later_header.configured_at < later_header.height:
+            reconfiguration = (
+                self._find(later_header.configured_at) if len(missing_headers) < MAX_RECONFIGURATIONS else None
+            )
+            if reconfiguration is None or reconfiguration.header.height != later_header.configured_at:
                 raise VerificationError(
-                    header.height, "CHAIN-17", f"block {later.configured_at}, which appointed validators, is missing"
+                    header.height,
+                    "CHAIN-17",
+                    f"block {later_header.configured_at}, which appointed validators, is missing",
                 )
-            missing.append(item)
-            later = item.header
-        return missing[::-1]
+            missing_headers.append(reconfiguration)
+            later_header = reconfiguration.header
+        return missing_headers[::-1]
 
     def get_configuration(self, height: int) -> Configuration:
         """Return the configuration that certifies the block at ``height``. The client must have checked its parent."""

@@ -17,7 +17,7 @@ import functools
 import hashlib
 
 from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations, compute_header_digest
-from flobc.protocol.certificates import extend
+from flobc.protocol.certificates import verify_certified_headers
 from flobc.protocol.consensus.log_recovery import LockedRound
 from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_state
 from flobc.protocol.consensus.state_machine import Step
@@ -73,12 +73,12 @@ def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
     block = checkpoint.block
 
     headers = list(checkpoint.reconfigurations)
-    if block.height > 1:  # the genesis has no certificate
+    if block.height > 1:  # the parent of block 1 is the genesis, which has no certificate
         headers.append(parent)
     headers.append(block.certified_header)
 
-    known = extend(genesis, get_chain_id(genesis), known=(), items=headers)
-    return build_closed_state(genesis, known, parent, block, checkpoint.core)
+    reconfigurations = verify_certified_headers(genesis, get_chain_id(genesis), known=(), items=headers)
+    return build_closed_state(genesis, reconfigurations, parent, block, checkpoint.core)
 
 
 class CheckpointKeeper:
@@ -110,6 +110,7 @@ class CheckpointKeeper:
             self._closed = step, offset
 
     def _build(self, block: Block) -> Checkpoint | None:
+        """Return the checkpoint of a block that was just certified, or None if its closing record was not read."""
         if self._closed is None:  # reading began after this round had closed
             return None
 
@@ -167,7 +168,7 @@ class LockKeeper:
         self._certificate: tuple[Seal, ...] = ()
 
     def take(self, step: Step) -> None:
-        """Process a valid step of the log."""
+        """Process a valid step of the log: collect the readys, and remember a round that is locked or certified."""
         if step.committed is not None:
             self._remember(step.committed.header, step.committed.body, step.committed.certificate)
 
@@ -175,13 +176,14 @@ class LockKeeper:
             self._closed_state = step.after
             self._readys = {}
         elif step.record[0] == get_record_type(Ready):
-            ready = decode(Ready, step.record, start=1)
+            ready = decode(Ready, step.record, start=1)  # the first byte is the record's type
             self._readys[ready.validator] = ready
             locked = None if step.after.closed is None else step.after.closed.locked
             if locked is not None:
                 self._remember(locked.header, locked.body, certificate=())
 
     def _remember(self, header: Header, body: Body, certificate: tuple[Seal, ...]) -> None:
+        """Keep this round as the newest, with the readys for its header. A round that is only locked has no seals."""
         digest = compute_header_digest(header)
         readys = tuple(ready for _, ready in sorted(self._readys.items()) if ready.header == digest)
 

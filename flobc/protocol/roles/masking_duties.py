@@ -51,7 +51,7 @@ def may_mask(state: ChainState, trainer: bytes, masking_key: bytes) -> bool:
 
 
 def on_announced(role: MaskingRole, state: ChainState, record: MaskingKey) -> MaskingRole:
-    """Return the role after a trainer's MaskingKey arrived. Only each trainer's newest genuine one is kept."""
+    """Return the role after a trainer announced a masking key. Only each trainer's newest valid record is kept."""
     newest = role.announced.get(record.member)
     if record == newest or (newest is not None and record.height < newest.height):
         return role
@@ -93,13 +93,14 @@ def get_masking_duties(role: MaskingRole, state: ChainState, validator: bytes) -
     if scoring is None or scoring.masked is None or not holds_key(role, validator, scoring.masked):
         return duties
 
-    masked = scoring.masked
-    if not is_certified(state, masked):
-        if validator not in masked.endorsers and may_endorse(role, scoring.height, masked):
-            duties.append(Publish(Endorsement(state.chain, validator, scoring.height, masked.digest)))
-    elif role.shares is None or role.shares.list_digest != masked.digest:
-        duties.append(OpenBoxes(state.chain, state.head_digest, masked))
-    elif validator not in masked.shares and any(role.shares.items):
+    # Unmasking has three stages: endorse the list of updates, decrypt the shares of their seeds, and publish these.
+    masked_list = scoring.masked
+    if not is_certified(state, masked_list):
+        if validator not in masked_list.endorsers and may_endorse(role, scoring.height, masked_list):
+            duties.append(Publish(Endorsement(state.chain, validator, scoring.height, masked_list.digest)))
+    elif role.shares is None or role.shares.list_digest != masked_list.digest:
+        duties.append(OpenBoxes(state.chain, state.head_digest, masked_list))
+    elif validator not in masked_list.shares and any(role.shares.items):
         duties.append(Publish(role.shares))
     return duties
 
@@ -121,12 +122,13 @@ def build_seed_shares(duty: OpenBoxes, validator: bytes, masking: Identity, boxe
         masking: The private masking key of its process.
         boxes: The first chunk of each listed update, in the order of the list.
     """
-    masked = duty.masked
-    party = Party(validator, masking, duty.base, masked.cohort)
+    masked_list = duty.masked
+    party = Party(validator, masking, duty.base, masked_list.cohort)
 
     items = []
-    for header, chunk in zip(masked.headers.values(), boxes, strict=True):
-        item = open_box(party, header.trainer, chunk, masked.headers)
-        # A false box could hold anything, for example what another trainer encrypted.
-        items.append(item if is_true_item(masked, validator, header, item) else ())
-    return SeedShares(duty.chain, validator, masked.digest, tuple(items))
+    for header, chunk in zip(masked_list.headers.values(), boxes, strict=True):
+        shares = open_box(party, header.trainer, chunk, masked_list.headers)
+        # Publish only shares that the trainer signed. A dishonest trainer's box could hold anything, for example what
+        # another trainer encrypted.
+        items.append(shares if is_true_item(masked_list, validator, header, shares) else ())
+    return SeedShares(duty.chain, validator, masked_list.digest, tuple(items))

@@ -13,55 +13,60 @@ KEY_BLOCKS = 16
 """For how many blocks a validator announces the same reading key, unless updates may be late by more blocks."""
 
 
-def find_due_number(state: ChainState, validator: bytes, newest: bytes) -> int | None:
-    """Return the number of the reading key that a validator has to announce now, or None.
+def find_due_number(state: ChainState, validator: bytes, own_newest_key: bytes) -> int | None:
+    """Return the number of the reading key that a validator has to announce now, or None if no new key is due.
 
-    ``newest`` is the newest reading key whose private key the validator has. If it is not the announced one, the
-    validator has lost its keys, and announces a new one at once.
+    A validator changes its key every ``KEY_BLOCKS`` blocks, once no update needs the key before the current one.
+
+    ``own_newest_key`` is the newest reading key whose private key the validator has. If it is not the announced one,
+    the validator has lost its keys, and announces a new one at once.
     """
     if state.params.payloads != "encrypted":
         return None
-    entries = state.core.reading_keys.get(validator, ())
-    if not entries:
+    announced_keys = state.core.reading_keys.get(validator, ())
+    if not announced_keys:
         return get_next_number(state, validator)
 
     height = state.core.height
-    last = entries[-1]
-    if last.from_height > height or len(entries) == MAX_READING_KEYS:
+    last_announced = announced_keys[-1]
+    has_announced_this_round = last_announced.from_height > height
+    if has_announced_this_round or len(announced_keys) == MAX_READING_KEYS:
         return None
 
     # All validators change at the same heights, because each change begins a new session for every trainer (PRIV-2).
-    is_from_earlier_period = last.from_height < height - height % KEY_BLOCKS
-    covers_all_bases = last.from_height <= get_oldest_base(state.params.sync, height)
-    is_lost = last.key != newest
+    is_from_earlier_period = last_announced.from_height < height - height % KEY_BLOCKS
+    covers_all_bases = last_announced.from_height <= get_oldest_base(state.params.sync, height)
+    is_lost = last_announced.key != own_newest_key
     if (is_from_earlier_period and covers_all_bases) or is_lost:
-        return last.number + 1
+        return last_announced.number + 1
     return None
 
 
-def get_reading_duties(state: ChainState, validator: bytes, newest: bytes, forgotten: int) -> list[Duty]:
+def get_reading_duties(
+    state: ChainState, validator: bytes, own_newest_key: bytes, carried_out_request: int
+) -> list[Duty]:
     """Return the duties to announce a reading key, and to carry out and confirm requests to forget updates.
 
     Args:
         state: The chain's newest state.
         validator: The public key of a validator that is in force or incoming.
-        newest: The newest reading key whose private key it has.
-        forgotten: The number of the newest request that it has carried out since its start. After a restart, it carries
-            out all requests again, because its secrets may have been restored from a backup.
+        own_newest_key: The newest reading key whose private key it has.
+        carried_out_request: The number of the newest request that it has carried out since its start. After a restart,
+            it carries out all requests again, because its secrets may have been restored from a backup.
     """
     duties: list[Duty] = []
-    number = find_due_number(state, validator, newest)
-    if number is not None:
-        duties.append(Publish(ReadingKey(state.chain, validator, number, key=b"")))
+    key_number = find_due_number(state, validator, own_newest_key)
+    if key_number is not None:  # the key is left empty, because the node creates and stores it just before publishing
+        duties.append(Publish(ReadingKey(state.chain, validator, key_number, key=b"")))
     if validator not in state.validators:  # an incoming validator has nothing to forget
         return duties
 
-    request = find_due_request(state, validator)
-    confirmed = state.core.forgotten.get(validator, 0)
-    if request > forgotten:
-        duties.append(ForgetUpdates(request))
-    elif forgotten > confirmed:
-        duties.append(Publish(Forgotten(state.chain, validator, forgotten)))
+    due_request = find_due_request(state, validator)
+    confirmed_request = state.core.forgotten.get(validator, 0)
+    if due_request > carried_out_request:
+        duties.append(ForgetUpdates(due_request))
+    elif carried_out_request > confirmed_request:
+        duties.append(Publish(Forgotten(state.chain, validator, carried_out_request)))
     return duties
 
 

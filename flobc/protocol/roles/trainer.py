@@ -59,27 +59,33 @@ def is_of_use(role: TrainerRole, state: ChainState, base_height: int) -> bool:
 
 
 def choose_residual(state: ChainState, headers: Sequence[UpdateHeader]) -> UpdateHeader | None:
-    """Return the update whose residual enters a trainer's next one, or None (AGG-15).
+    """Return the earlier update whose residual a trainer adds to its next update, or None if there is none (AGG-15).
 
-    ``headers`` are the trainer's updates from its last base, in ascending order of k. The result is the one that the
-    chain used or may still use. The rest of a rejected update would be rejected again, and the rest of one that came
-    too late would move the model without its largest part.
+    A *residual* is what a lossy codec left out of an update. Only that of an update which the chain used, or may still
+    use, is carried on. The residual of a rejected update would be rejected again, and that of an update which came too
+    late would move the model without the update's largest part.
+
+    Args:
+        state: The chain's newest state.
+        headers: The trainer's updates from its last base, in ascending order of k.
     """
-    last = headers[-1]
+    newest = headers[-1]
     core = state.core
-    entry = core.trainers.get(last.trainer)
+    entry = core.trainers.get(newest.trainer)
 
-    if entry is not None and entry.last_used_base >= last.base_height:
-        if last.k == 0:
-            return last
+    was_base_used = entry is not None and entry.last_used_base >= newest.base_height
+    if was_base_used:
+        if newest.k == 0:  # the only update from this base
+            return newest
         for header in reversed(headers):
-            known = core.known.get(build_identity_key(header))
-            if known is not None and known.accepted_height is not None:
+            known_header = core.known.get(build_identity_key(header))
+            if known_header is not None and known_header.accepted_height is not None:
                 return header
         return None
 
-    is_decided = build_identity_key(last) in core.known and last.update_id not in core.pending
-    return last if is_base_open(state, last.trainer, last.base_height) and not is_decided else None
+    is_decided = build_identity_key(newest) in core.known and newest.update_id not in core.pending
+    may_still_be_used = is_base_open(state, newest.trainer, newest.base_height) and not is_decided
+    return newest if may_still_be_used else None
 
 
 def is_k_wanted(params: ChainParams, k: int) -> bool:
@@ -101,20 +107,22 @@ def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
     entry = state.core.trainers.get(role.key)
     if entry is None:
         # A newcomer announces its masking key at once, because the block that shows its admission may need this key.
-        join = () if role.join is None else (Publish(role.join),)
-        return join + _get_announcing_duties(role, state)
+        join_duties = () if role.join is None else (Publish(role.join),)
+        return join_duties + _get_announcing_duties(role, state)
     if state.core.cohort is not None and not may_mask(state, role.key, role.masking_key):
         return _get_announcing_duties(role, state)
 
-    base = state.height
+    base_height = state.height
     signed_base, signed_k = role.signed
-    if base <= entry.last_used_base or base < signed_base or not is_in_sample(state.core.samples, role.key, base):
+    is_outdated = base_height <= entry.last_used_base or base_height < signed_base
+    if is_outdated or not is_in_sample(state.core.samples, role.key, base_height):
         return ()
 
-    k = signed_k + 1 if base == signed_base else 0
+    # k numbers the trainer's updates from one base, from 0.
+    k = signed_k + 1 if base_height == signed_base else 0
     if not is_k_wanted(state.params, k):
         return ()
-    return (Train(base, state.head.header.model, k, updates=max(role.updates, entry.updates) + 1),)
+    return (Train(base_height, state.head.header.model, k, updates=max(role.updates, entry.updates) + 1),)
 
 
 def _get_announcing_duties(role: TrainerRole, state: ChainState) -> tuple[Publish, ...]:

@@ -95,7 +95,11 @@ class UpdateQueue:
         self._uncompared = dict.fromkeys(self.votes, 0)
 
     def compare(self, state: ChainState, validator: bytes) -> None:
-        """Bring ``unlogged`` and ``unlisted`` up to date with the log."""
+        """Find the votes of ``validator`` that the log lacks, and record them in ``unlogged`` and ``unlisted``.
+
+        Usually only new votes are compared with the log. If its pending updates have changed, so are all votes that
+        it lacked before.
+        """
         pending = state.core.pending
         if pending is not self._compared_with:  # states are immutable, so only another object can differ
             self._compared_with = pending
@@ -104,16 +108,16 @@ class UpdateQueue:
             self.unlisted = {}
             self._unlisted_trainers = set()
 
-        for update, voted_ms in self._uncompared.items():
-            header = self.headers.get(update)
+        for update_id, voted_ms in self._uncompared.items():
+            header = self.headers.get(update_id)
             if header is None:  # it was dropped meanwhile
                 continue
-            if update in pending:
-                if validator not in pending[update].votes:
-                    self.unlogged[update] = voted_ms
+            if update_id in pending:
+                if validator not in pending[update_id].votes:
+                    self.unlogged[update_id] = voted_ms
             elif is_open(state, header):
-                self.unlogged[update] = voted_ms
-                self.unlisted[update] = voted_ms
+                self.unlogged[update_id] = voted_ms
+                self.unlisted[update_id] = voted_ms
                 self._unlisted_trainers.add(header.trainer)
         self._uncompared = {}
 
@@ -127,26 +131,28 @@ class UpdateQueue:
         if len(state.core.pending) + len(self.unlisted) < sync.min_updates:
             return False
 
-        # Most calls end with this estimate, which does not have to look at each update.
-        listed = state.listed_view
-        target = get_target(sync, listed)
-        max_finished = len(listed.decided_trainers) + len(self._unlisted_trainers)
-        if listed.active and (target is None or max_finished < target):
+        # First compare an upper bound of the finished trainers with the number that the round waits for. Most calls end
+        # here, without looking at each update.
+        listed_view = state.listed_view
+        target = get_target(sync, listed_view)
+        max_finished = len(listed_view.decided_trainers) + len(self._unlisted_trainers)
+        if listed_view.active and (target is None or max_finished < target):
             return False
 
-        headers = [item.header for item in state.core.pending.values()]
+        headers = [pending_update.header for pending_update in state.core.pending.values()]
         headers += [self.headers[update] for update in self.unlisted]
         return decide(sync, build_round_view(state, headers)) is not None
 
     def drop_closed(self, state: ChainState) -> None:
         """Drop the updates that no open or future round can use."""
-        closed = [header for header in self.headers.values() if not is_open(state, header)]
-        for header in closed:
-            update = header.update_id
-            del self.headers[update]
-            del self._arrivals[update]
+        closed_headers = [header for header in self.headers.values() if not is_open(state, header)]
+        for header in closed_headers:
+            update_id = header.update_id
+            del self.headers[update_id]
+            del self._arrivals[update_id]
             del self._by_trainer[header.trainer][header.base_height, header.k]
-            self.unscored.pop(update, None)
-            self.votes.pop(update, None)
+            self.unscored.pop(update_id, None)
+            self.votes.pop(update_id, None)
 
+        # Make the next ``compare`` check all unlogged votes again.
         self._compared_with = None

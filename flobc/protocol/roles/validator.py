@@ -133,15 +133,15 @@ def on_payloads_complete(role: ValidatorRole, state: ChainState, headers: Iterab
         if header.trainer not in state.core.trainers or not is_well_formed(state, header):
             continue
 
-        earlier = role.updates.get_updates_of(header.trainer).get((header.base_height, header.k))
-        if earlier is None:
+        earlier_header = role.updates.get_updates_of(header.trainer).get((header.base_height, header.k))
+        if earlier_header is None:
             if is_open(state, header):
                 role.updates.add(header)
             continue
 
         identity = build_identity_key(header)
-        if identity not in role.evidence and is_equivocation(earlier, header):
-            evidence = build_evidence(encode_record(earlier), encode_record(header))
+        if identity not in role.evidence and is_equivocation(earlier_header, header):
+            evidence = build_evidence(encode_record(earlier_header), encode_record(header))
             role = replace(role, evidence={**role.evidence, identity: evidence})
     return role
 
@@ -166,18 +166,18 @@ def on_record_refused(role: ValidatorRole, state: ChainState, record: bytes) -> 
     if not isinstance(seal, Seal) or seal.validator not in state.validators or not verify_message(seal):
         return role
 
-    earlier = [] if state.closed is None else list(state.closed.seals.values())
-    earlier += state.head.certificate
+    earlier_seals = [] if state.closed is None else list(state.closed.seals.values())
+    earlier_seals += state.head.certificate
     if seal.validator in role.stray_seals:
-        earlier.append(role.stray_seals[seal.validator])
+        earlier_seals.append(role.stray_seals[seal.validator])
 
-    conflict = next((other for other in earlier if is_equivocation(other, seal)), None)
-    if conflict is None:
+    conflicting_seal = next((other for other in earlier_seals if is_equivocation(other, seal)), None)
+    if conflicting_seal is None:
         return replace(role, stray_seals={**role.stray_seals, seal.validator: seal})
     if seal.validator in role.evidence:
         return role
 
-    evidence = build_evidence(encode_record(conflict), record)
+    evidence = build_evidence(encode_record(conflicting_seal), record)
     return replace(role, evidence={**role.evidence, seal.validator: evidence})
 
 
@@ -273,7 +273,9 @@ def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     """Return the duties that precede scoring: report evidence, finish the last round, evaluate the newest model."""
     duties: list[Duty] = []
     if _may_vote(role, state):
-        duties += [Publish(item) for _, item in sorted(role.evidence.items()) if _is_evidence_due(state, item)]
+        duties += [
+            Publish(evidence) for _, evidence in sorted(role.evidence.items()) if _is_evidence_due(state, evidence)
+        ]
         duties += get_masking_duties(role.masking, state, role.key)
 
     if role.key in state.validators:
@@ -285,11 +287,14 @@ def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     if state.height not in role.bases and takes_part(state, role.key):
         duties.append(EvaluateBase(state.height, state.head.header.model))
 
-    # A validator that has restarted, or was slower than the others, lacks the evaluations of earlier models.
-    missing = state.core.base_models.keys() - role.bases.keys() - {state.height}
-    if missing:
-        needed = missing.intersection(header.base_height for header in role.updates.unscored.values())
-        duties += [EvaluateBase(height, state.core.base_models[height]) for height in sorted(needed)]
+    # A late update is scored against the earlier model that it started from. A validator that has restarted, or was
+    # slower than the others, has not evaluated that model yet.
+    unevaluated_heights = state.core.base_models.keys() - role.bases.keys() - {state.height}
+    if unevaluated_heights:
+        needed_heights = unevaluated_heights.intersection(
+            header.base_height for header in role.updates.unscored.values()
+        )
+        duties += [EvaluateBase(height, state.core.base_models[height]) for height in sorted(needed_heights)]
     return duties
 
 
@@ -314,39 +319,41 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
     if not _may_vote(role, state):
         return
 
-    later: dict[bytes, list[ScoreUpdate]] = {}
+    deferred_duties: dict[bytes, list[ScoreUpdate]] = {}
     for duty in _list_scorable(role, state):
         trainer = duty.header.trainer
-        if trainer in later:
-            later[trainer].append(duty)
+        if trainer in deferred_duties:
+            deferred_duties[trainer].append(duty)
         else:
-            later[trainer] = []
+            deferred_duties[trainer] = []
             yield duty
 
-    for turn in zip_longest(*later.values()):
+    for turn in zip_longest(*deferred_duties.values()):
         yield from (duty for duty in turn if duty is not None)
 
 
 def _list_scorable(role: ValidatorRole, state: ChainState) -> Iterator[ScoreUpdate]:
     """Yield a duty for each unscored update that is still open, and whose base the validator has evaluated."""
     recipients: dict[int, tuple[bytes, ...]] = {}
-    for update, header in role.updates.unscored.items():
-        base = role.bases.get(header.base_height)
-        if base is None and header.base_height < state.height and state.params.scoring.mode != "alone":
-            base = role.bases.get(state.height)  # the check of a payload needs no model
-        if base is None or not is_open(state, header):
+    for update_id, header in role.updates.unscored.items():
+        base_evaluation = role.bases.get(header.base_height)
+        # Unless updates are scored alone, only the payload is checked. That needs no model, so for a late update the
+        # evaluation of the newest model can stand in.
+        if base_evaluation is None and header.base_height < state.height and state.params.scoring.mode != "alone":
+            base_evaluation = role.bases.get(state.height)
+        if base_evaluation is None or not is_open(state, header):
             continue
 
         if state.params.payloads == "encrypted" and header.base_height not in recipients:
             recipients[header.base_height] = get_recipients(state, header.base_height)
 
         yield ScoreUpdate(
-            update=update,
+            update=update_id,
             header=header,
-            base=base,
+            base=base_evaluation,
             scoring=state.params.scoring,
             exceeds_norm_bound=exceeds_norm_bound(state, header),
-            unit_loss=base.report.loss if state.core.initial_loss is None else state.core.initial_loss,
+            unit_loss=base_evaluation.report.loss if state.core.initial_loss is None else state.core.initial_loss,
             recipients=recipients.get(header.base_height, ()),
         )
 
@@ -354,13 +361,14 @@ def _list_scorable(role: ValidatorRole, state: ChainState) -> Iterator[ScoreUpda
 def find_turn(state: ChainState, key: bytes) -> int:
     """Return how many validators come before this one in the order in which they list updates (ROUND-21).
 
-    Those that sealed the newest block come first, because they are known to run. Each round, another of them begins.
+    To *list* an update is to write its header to the log. The validators that sealed the newest block come first,
+    because they are known to run, and their order rotates with the height. A key without a vote comes after all others.
     """
     voters = [validator for validator in state.validators if validator not in state.core.muted]
     sealers = [seal.validator for seal in state.head.certificate if seal.validator in voters]
-    first = state.height % len(sealers) if sealers else 0
+    rotation = state.height % len(sealers) if sealers else 0
 
-    order = sealers[first:] + sealers[:first]
+    order = sealers[rotation:] + sealers[:rotation]
     order += [validator for validator in voters if validator not in sealers]
     return order.index(key) if key in order else len(order)
 
@@ -398,14 +406,14 @@ def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = 
     if role.reading_key is not None:
         duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
 
-    due = (record for record in role.presences.values() if _is_presence_due(role, state, record))
-    presences = [Publish(record) for record in islice(due, MAX_PRESENCES)]
-    duties += presences
+    due_presences = (record for record in role.presences.values() if _is_presence_due(role, state, record))
+    presence_duties = [Publish(record) for record in islice(due_presences, MAX_PRESENCES)]
+    duties += presence_duties
 
     if state.closed is None:
         duties += _get_timer_duties(role, state)
-        # Answers that have arrived enter the log before the grace period ends.
-        if state.scoring is None and not presences and state.overdue:
+        # Overdue trainers get a grace period to answer. Their Presences must enter the log before it ends.
+        if state.scoring is None and not presence_duties and state.overdue:
             duties += _get_grace_duties(role, state)
     return duties
 
@@ -432,6 +440,7 @@ def _get_grace_ms(state: ChainState) -> int:
 
 
 def _get_grace_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
+    """Return the duty to run the grace period for overdue trainers, or to publish that it has ended (SYNC-25)."""
     height = state.core.height + 1
     if (height, GRACE_STEP) not in role.expired:
         return [RunTimer(height, GRACE_STEP, _get_grace_ms(state))]
@@ -449,7 +458,8 @@ def _get_incoming_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     duties: list[Duty] = []
     if role.reading_key is not None:
         duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
-    # Any recent model will do. If it had to be the newest, a chain with fast rounds would never add a validator.
+    # An evaluation of any recent model shows that the validator works. If it had to be of the newest model, a chain
+    # with fast rounds would never add a validator.
     if role.bases and role.key not in state.core.approvals:
         duties.append(Publish(Approve(state.chain, role.key, scheduled.position, scheduled.plan)))
     return duties
@@ -468,8 +478,12 @@ def build_fault_vote(update: bytes, fault: Fault, elapsed_ms: int) -> Vote:
 def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = True) -> VoteBatch | None:
     """Return an unsigned batch with the votes and the report that the log lacks, or None without votes (ROUND-5).
 
-    If the validator ``lists`` updates, the batch has the headers that the log lacks. Otherwise it ends before the first
-    such update. So a validator that leaves an update out of its list gets no vote on later ones either (ROUND-21).
+    Args:
+        role: What the validator remembers.
+        state: The chain's newest state.
+        lists: Whether the batch may *list* updates, that is, carry the headers that the log lacks. If not, the votes
+            end before the first such update. So a validator that leaves an update out of its list gets no vote on later
+            ones either (ROUND-21).
     """
     if role.key in state.core.muted:
         return None
@@ -495,12 +509,13 @@ def build_vote_batch(role: ValidatorRole, state: ChainState, *, lists: bool = Tr
     if not votes:
         return None
 
-    base = role.bases.get(state.core.height)
-    report = base.report if base is not None and role.key not in state.core.reports else None
+    base_evaluation = role.bases.get(state.core.height)
+    report = base_evaluation.report if base_evaluation is not None and role.key not in state.core.reports else None
     return VoteBatch(state.chain, role.key, report, tuple(headers), pack_votes(pending, headers, votes))
 
 
 def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
+    """Return whether the chain would accept this evidence of equivocation now."""
     try:
         apply_evidence(state, evidence)
     except RemoteProtocolError:
@@ -509,6 +524,7 @@ def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
 
 
 def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: ScoringRound) -> list[Duty]:
+    """Return the duty to measure the current scoring pass, or to publish the measurement, if the log still needs it."""
     if scoring.masked is not None or role.key in scoring.current.measurements or role.key in state.core.muted:
         return []
 
@@ -518,27 +534,28 @@ def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: Scori
     return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.number, measurement))]
 
 
-def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRound) -> list[Duty]:
+def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed_round: ClosedRound) -> list[Duty]:
     """Return the next step towards the certificate of a closed round: aggregate, publish a ready, or seal."""
-    result = role.results.get(closed.height)
-    if result is None and closed.locked is not None and _has_sealed(role, closed.locked.header):
-        result = closed.locked.result  # it computed this before a restart, and the payloads may be gone since
+    result = role.results.get(closed_round.height)
+    if result is None and closed_round.locked is not None and _has_sealed(role, closed_round.locked.header):
+        # The validator computed and sealed this result before a restart, and the payloads may be gone since.
+        result = closed_round.locked.result
     if result is None:
-        return [Aggregate(closed)]
+        return [Aggregate(closed_round)]
 
-    if closed.locked is None:
-        if role.key in closed.readys and closed.readys[role.key].result == result:
+    if closed_round.locked is None:
+        if role.key in closed_round.readys and closed_round.readys[role.key].result == result:
             return []
-        digest = compute_header_digest(closed.build_proposal(result).header)
-        return [Publish(Ready(state.chain, role.key, closed.height, digest, result))]
+        digest = compute_header_digest(closed_round.build_proposal(result).header)
+        return [Publish(Ready(state.chain, role.key, closed_round.height, digest, result))]
 
     # A validator seals only a result that it computed itself, and never a second header at one height (ROUND-15).
-    if closed.locked.result != result or role.key in closed.seals:
+    if closed_round.locked.result != result or role.key in closed_round.seals:
         return []
-    digest = compute_header_digest(closed.locked.header)
-    if role.seal is not None and role.seal.height >= closed.height:
+    digest = compute_header_digest(closed_round.locked.header)
+    if role.seal is not None and role.seal.height >= closed_round.height:  # only the stored seal may be sent again
         return [Publish(role.seal)] if role.seal.header == digest else []
-    return [Publish(Seal(state.chain, role.key, closed.height, digest))]
+    return [Publish(Seal(state.chain, role.key, closed_round.height, digest))]
 
 
 def _has_sealed(role: ValidatorRole, header: Header) -> bool:
@@ -554,15 +571,15 @@ def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
         return []
 
     if (height, step) in role.expired:
-        counted = state.core.timeouts if scoring is None else scoring.timeouts
-        if role.key in counted or role.key in state.core.muted:
+        timed_out_validators = state.core.timeouts if scoring is None else scoring.timeouts
+        if role.key in timed_out_validators or role.key in state.core.muted:
             return []
         return [Publish(Timeout(state.chain, role.key, height, step))]
 
     if scoring is None:
         duration_ms = get_timer_ms(state.params.sync, state.round_view)
-    elif scoring.masked is None:
+    elif scoring.masked is None:  # a scoring pass waits for the last assessments
         duration_ms = _get_grace_ms(state)
-    else:
+    else:  # a sum of masked updates waits to be opened
         duration_ms = state.params.sync.round_timeout_ms
     return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]

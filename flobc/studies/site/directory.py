@@ -29,7 +29,7 @@ from flobc.errors import DataError, OldVersionError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.ports.sites import QUEUES
 from flobc.protocol.identity import SEED_BYTES, Identity
-from flobc.protocol.versions import is_unknown, require_current
+from flobc.protocol.versions import is_unknown, require_current_protocol
 from flobc.studies.rules.consent import SiteState, list_trainings
 from flobc.studies.rules.policy import SitePolicy, parse_policy
 from flobc.study_proof.documents import decode_document, encode_document, explaining, validate_names
@@ -118,7 +118,9 @@ class SiteDirectory:
             )
         for item in state.participations:
             if is_unknown(item.protocol):
-                require_current(item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}")
+                require_current_protocol(
+                    item.protocol, f"Nothing was changed, because the study {item.name} in {self._state}"
+                )
         return state
 
     def load_state(self, key: bytes, federation: FederationFile) -> SiteState:

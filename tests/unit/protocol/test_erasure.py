@@ -85,13 +85,13 @@ def test_a_validator_forgets_when_its_keys_are_gone(staleness: int):
     assert waited == staleness + 2
 
     newest = identity("reading", 0, 2).public_key
-    assert get_reading_duties(chain.state, validator, newest, forgotten=0) == [ForgetUpdates(1)]
+    assert get_reading_duties(chain.state, validator, newest, carried_out_request=0) == [ForgetUpdates(1)]
     confirmation = Forgotten(chain.state.chain, validator, 1)
-    assert get_reading_duties(chain.state, validator, newest, forgotten=1) == [Publish(confirmation)]
+    assert get_reading_duties(chain.state, validator, newest, carried_out_request=1) == [Publish(confirmation)]
 
     chain.confirm(0, 1)
-    assert get_reading_duties(chain.state, validator, newest, forgotten=1) == []
-    duties = get_reading_duties(chain.state, validator, newest, forgotten=0)
+    assert get_reading_duties(chain.state, validator, newest, carried_out_request=1) == []
+    duties = get_reading_duties(chain.state, validator, newest, carried_out_request=0)
     assert duties == [ForgetUpdates(1)], "after a restart, because its directory may come from a backup"
 
 
