@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""
 BUCKET = "s3://"
-_NAME = re.compile(r"(\d{8,19})-(\d{8,19})\.flobc\.zip")
+_PART_NAME = re.compile(r"(\d{8,19})-(\d{8,19})\.flobc\.zip")
 
 
 def open_object_store(address: str) -> ObjectStore:
@@ -71,7 +71,7 @@ def is_archive(address: str) -> bool:
     if address.startswith(BUCKET):
         return True
     path = Path(address).expanduser()
-    return path.is_dir() and any(_NAME.fullmatch(item.name) for item in path.iterdir())
+    return path.is_dir() and any(_PART_NAME.fullmatch(item.name) for item in path.iterdir())
 
 
 def get_part_name(first: int, height: int) -> str:
@@ -88,7 +88,7 @@ def list_parts(store: ObjectStore) -> list[Segment]:
     """
     parts = []
     for name in store.list_names():
-        match = _NAME.fullmatch(name)
+        match = _PART_NAME.fullmatch(name)
         if match:
             parts.append(Segment(first=int(match[1]), height=int(match[2]), open=partial(_open_part, store, name)))
     return parts
@@ -111,7 +111,7 @@ def list_other_files(store: ObjectStore) -> tuple[str, ...]:
         UsageError: The store cannot be listed.
     """
     names = list_files(Path(store.name)) if isinstance(store, FolderStore) else store.list_names()
-    return tuple(f"{store.name}/{name}" for name in names if not _NAME.fullmatch(name))
+    return tuple(f"{store.name}/{name}" for name in names if not _PART_NAME.fullmatch(name))
 
 
 @dataclass(frozen=True)
@@ -155,30 +155,30 @@ def archive_chain(
         DataError: The source is damaged, or lacks a part of the log.
         TransientError: A server is unreachable.
     """
-    newest = max(list_parts(store), key=lambda segment: segment.height, default=None)
+    newest_part = max(list_parts(store), key=lambda segment: segment.height, default=None)
     with ExitStack() as stack:
         tip = _ArchiveTip(height=0, checkpoint=None)
         is_late = False
-        if newest is not None:
-            last_part = stack.enter_context(closing(newest.open()))
+        if newest_part is not None:
+            last_part = stack.enter_context(closing(newest_part.open()))
             _require_continued(last_part, source, store)
             tip = _ArchiveTip(last_part.height, last_part.end, last_part)
             is_late = _is_late(source, tip.height)
         old_height = tip.height
 
-        # Ledgers soon delete this model, so it is read before everything else.
+        # Ledgers keep only recent models, so the newest one is read before the slow work on the blocks.
         models = _read_newest_model(source) if tip.height < source.height else {}
 
-        names = []
-        lost = range(0)
+        part_names = []
+        lost_heights = range(0)
         while tip.height < source.height:
             part = _Part(source, tip, models, payloads=payloads)
             name = get_part_name(part.first, part.height)
             with store.writing(name) as file:
                 write_export(part, file, payloads=payloads)
 
-            names.append(name)
-            lost = lost or part.lost
+            part_names.append(name)
+            lost_heights = lost_heights or part.lost
             tip = _ArchiveTip(part.height, part.end)
             if progress is not None:
                 progress(part.height, source.height)
@@ -186,28 +186,28 @@ def archive_chain(
     return ArchiveReport(
         chain=get_chain_id(source.genesis),
         height=tip.height,
-        parts=tuple(names),
-        blocks=tip.height - old_height - len(lost),
-        lost=lost,
+        parts=tuple(part_names),
+        blocks=tip.height - old_height - len(lost_heights),
+        lost=lost_heights,
         is_late=is_late,
     )
 
 
-def _require_continued(before: ChainReader, source: ChainReader, store: ObjectStore) -> None:
-    """Check that the source is the chain whose newest part is ``before``."""
-    actual = get_chain_id(before.genesis)
-    chain = get_chain_id(source.genesis)
-    if actual != chain:
+def _require_continued(last_part: ChainReader, source: ChainReader, store: ObjectStore) -> None:
+    """Check that the source continues an archive: its chain id and blocks agree with the archive's newest part."""
+    archive_chain_id = get_chain_id(last_part.genesis)
+    source_chain_id = get_chain_id(source.genesis)
+    if archive_chain_id != source_chain_id:
         raise UsageError(
-            f"The archive in {store.name} belongs to chain {actual.hex()[:12]}, not to chain {chain.hex()[:12]}; "
-            "choose another place."
+            f"The archive in {store.name} belongs to chain {archive_chain_id.hex()[:12]}, not to chain "
+            f"{source_chain_id.hex()[:12]}; choose another place."
         )
 
-    height = min(before.height, source.height)
-    if height < max(before.first, source.first) - 1:
+    height = min(last_part.height, source.height)
+    if height < max(last_part.first, source.first) - 1:
         # The two have no header in common that could be compared.
         return
-    if get_header_digest(before, height) != get_header_digest(source, height):
+    if get_header_digest(last_part, height) != get_header_digest(source, height):
         raise VerificationError(
             height,
             "CHAIN-8",
@@ -215,9 +215,9 @@ def _require_continued(before: ChainReader, source: ChainReader, store: ObjectSt
         )
 
 
-def _is_late(source: ChainReader, height: int) -> bool:
-    """Return whether the source has deleted blocks, and more than half of the others are not archived yet."""
-    return source.first > 1 and source.height - height > (source.height - source.first + 1) // 2
+def _is_late(source: ChainReader, archived_height: int) -> bool:
+    """Return whether the source has deleted old blocks, and more than half of its remaining ones are not archived."""
+    return source.first > 1 and source.height - archived_height > (source.height - source.first + 1) // 2
 
 
 def _read_newest_model(source: ChainReader) -> dict[bytes, Vector]:
@@ -241,7 +241,8 @@ class _Part(ChainReader):
     """The source's next blocks after the archive's tip. ``records`` must be read after all blocks, and sets ``end``."""
 
     def __init__(self, source: ChainReader, tip: _ArchiveTip, models: dict[bytes, Vector], *, payloads: bool) -> None:
-        super().__init__(source.name, source.genesis, 0, _find_start(source, tip))
+        # The height depends on the checkpoint, so it is set below.
+        super().__init__(source.name, source.genesis, height=0, checkpoint=_find_start(source, tip))
         self.study_proof = source.study_proof
         self.lost = range(tip.height + 1, self.first)
         self.height = min(max(self.first - 1, tip.height) + PART_BLOCKS, source.height)
@@ -255,12 +256,13 @@ class _Part(ChainReader):
         self._digests: dict[int, bytes] = {}
         self._certificates: dict[int, tuple[Seal, ...]] = {}
 
+        # A part holds its last model, and the first model or the one from which its updates are recomputed.
         head = self.block(self.height)
-        self._wanted = set() if head is None else set(list_public_vectors(self.genesis.params, head.header))
+        self._wanted_digests = set() if head is None else set(list_public_vectors(self.genesis.params, head.header))
         if self.first == 1:
-            self._wanted.add(self.genesis.initial_model)
+            self._wanted_digests.add(self.genesis.initial_model)
         elif payloads and self.checkpoint is not None:
-            self._wanted.update(list_public_vectors(self.genesis.params, self.checkpoint.block.header))
+            self._wanted_digests.update(list_public_vectors(self.genesis.params, self.checkpoint.block.header))
 
     def records(self) -> Iterator[bytes]:
         """Yield the records from the checkpoint to the one that certifies the last block.
@@ -269,8 +271,8 @@ class _Part(ChainReader):
             VerificationError: A block of the source is not the one that the log certifies.
             DataError: The log ends before that record.
         """
-        start = self.checkpoint
-        offset = 0 if start is None else start.offset
+        start_checkpoint = self.checkpoint
+        offset = 0 if start_checkpoint is None else start_checkpoint.offset
         keeper = CheckpointKeeper(self._source.get_log_id())
 
         for step in fold_log(self.begin(), self._source.records_from(offset)):
@@ -282,9 +284,9 @@ class _Part(ChainReader):
             if step.is_recovery and step.after.height >= self.height:
                 return  # the log of this whole part was lost
             if step.committed is not None:
-                self._require_read(step.committed, step.before.reconfigurations)
+                self._require_same_as_read(step.committed, step.before.reconfigurations)
                 if step.committed.height == self.height:
-                    self.end = keeper.last or start
+                    self.end = keeper.last or start_checkpoint
                     return
 
         raise DataError(
@@ -292,8 +294,8 @@ class _Part(ChainReader):
             "a source with the whole log."
         )
 
-    def _require_read(self, block: Block, known: Reconfigurations) -> None:
-        """Check that the block which was read from the source is this one, which the log certifies."""
+    def _require_same_as_read(self, block: Block, reconfigurations: Reconfigurations) -> None:
+        """Check that a block which the log certifies equals the one that was read from the source at that height."""
         if self._digests.get(block.height) != compute_header_digest(block.header) + compute_digest(block.body):
             raise VerificationError(
                 block.height, "CHAIN-10", f"the block in {self.name} differs from the log; rebuild the ledger's store"
@@ -301,7 +303,7 @@ class _Part(ChainReader):
 
         certificate = self._certificates[block.height]
         if certificate != block.certificate:  # a log that was restored may have the seals of another quorum
-            require_quorum(self.genesis, known, block.header, certificate)
+            require_quorum(self.genesis, reconfigurations, block.header, certificate)
 
     def block(self, height: int) -> Block | None:
         """Return the source's block at this height, or None."""
@@ -319,7 +321,7 @@ class _Part(ChainReader):
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a model that this part needs, or None."""
-        if digest not in self._wanted:
+        if digest not in self._wanted_digests:
             return None
 
         model = self._models.get(digest)
@@ -338,21 +340,27 @@ class _Part(ChainReader):
 
 
 def _find_start(source: ChainReader, tip: _ArchiveTip) -> Checkpoint | None:
-    """Return the checkpoint of the tip's block, or the source's first one if the source begins after the tip."""
+    """Return the checkpoint at which the next part begins, or None if it begins at the genesis.
+
+    This is the checkpoint of the newest archived block. If the source has already deleted that block, it is the
+    source's oldest checkpoint.
+    """
     # Ledgers may still have blocks and records before the checkpoint that they give to readers.
-    archived = tip.checkpoint
+    tip_checkpoint = tip.checkpoint
     is_in_log = (
-        archived is not None and archived.log_id == source.get_log_id() and archived.offset >= source.get_log_start()
+        tip_checkpoint is not None
+        and tip_checkpoint.log_id == source.get_log_id()
+        and tip_checkpoint.offset >= source.get_log_start()
     )
     if is_in_log and source.block(tip.height) is not None:
-        return archived
+        return tip_checkpoint
 
-    first = source.checkpoint
-    if tip.height < source.first or (first is not None and first.height == tip.height):
-        return first
+    source_checkpoint = source.checkpoint
+    if tip.height < source.first or (source_checkpoint is not None and source_checkpoint.height == tip.height):
+        return source_checkpoint
 
     # Neither checkpoint fits, so replay the source's log up to the tip.
-    offset = 0 if first is None else first.offset
+    offset = 0 if source_checkpoint is None else source_checkpoint.offset
     keeper = CheckpointKeeper(source.get_log_id())
     for step in fold_log(source.begin(), source.records()):
         offset += 1
@@ -374,5 +382,6 @@ def _build_checkpoint(source: ChainReader, height: int) -> Checkpoint:
         raise DataError(f"{source.name} has neither the log nor the state of block {height}; archive from a ledger.")
     core = decode_state(state, block.header.state)
 
-    known = tuple(item for item in source.light_client.reconfigurations if item.header.height < height)
-    return Checkpoint(block, parent.header, parent.certificate, core, 0, source.get_log_id(), known)
+    reconfigurations = tuple(item for item in source.light_client.reconfigurations if item.header.height < height)
+    log_offset = 0
+    return Checkpoint(block, parent.header, parent.certificate, core, log_offset, source.get_log_id(), reconfigurations)

@@ -30,7 +30,7 @@ def encode_grant(chain: bytes, auditor: bytes, known: Mapping[bytes, bytes]) -> 
         known: The secrets of the updates, by update id.
     """
     secret = secrets.token_bytes(SECRET_BYTES)
-    content = json.dumps({update.hex(): item.hex() for update, item in known.items()}).encode()
+    content = json.dumps({update.hex(): update_secret.hex() for update, update_secret in known.items()}).encode()
 
     data = {
         "format": FORMAT,
@@ -70,7 +70,7 @@ def load_grant(path: Path, chain: bytes, auditor: Identity) -> dict[bytes, bytes
         secret = unwrap_secret(bytes.fromhex(data["keys"]), chain, [auditor.public_key], auditor)
         # A stream cipher decrypts by encrypting again.
         content = json.loads(encrypt_chunk(secret or b"", chain, 0, bytes.fromhex(data["secrets"])))
-        return {bytes.fromhex(update): bytes.fromhex(item) for update, item in content.items()}
+        return {bytes.fromhex(update): bytes.fromhex(update_secret) for update, update_secret in content.items()}
     except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise DataError(
             f"The file {path} has no secrets of updates, or is damaged; get another copy from the validator."

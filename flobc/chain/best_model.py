@@ -12,7 +12,7 @@ from flobc.protocol.blocks import CertifiedHeader, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import SCORE_ONE
 
-_PAGE = 1000
+_HEADERS_PER_PAGE = 1000
 """Headers per request. A ledger may answer with fewer."""
 
 
@@ -34,9 +34,9 @@ def find_best(reader: ChainReader, metric: str = "loss") -> BestModel:
 
 
 def read_pruned_best(reader: ChainReader) -> BestModel | None:
-    """Return the best model that a ledger has kept, if its block is deleted.
+    """Return the best model that a ledger has recorded, if the model's block was deleted. Otherwise return None.
 
-    If the block is still stored, the caller can find the model without trusting the ledger's choice.
+    If the block is still stored, the caller can find the best model without trusting the ledger's choice.
 
     Raises:
         VerificationError: The model's metrics are not certified.
@@ -54,12 +54,13 @@ def _require_certified(reader: ChainReader, best: BestModel) -> BestModel:
 
 
 def _read_headers(reader: ChainReader) -> Iterator[CertifiedHeader]:
+    """Yield the headers of all stored blocks, oldest first. A complete chain begins with the header of block 0."""
     height = reader.first
     if height == 1:
         yield build_initial_state(reader.genesis).head.certified_header
 
     while height <= reader.height:
-        page = reader.read_headers(height, min(_PAGE, reader.height + 1 - height))
+        page = reader.read_headers(height, min(_HEADERS_PER_PAGE, reader.height + 1 - height))
         if not page:
             page = [reader.require_block(height)]
         yield from (block.certified_header for block in page)

@@ -36,7 +36,7 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
 
 
 def require_blocks(reader: ChainReader) -> list[Header]:
-    """Check all that needs no rule of a round: the blocks from 1 on, the stored models, and the log's checksums.
+    """Check a whole chain without replaying its log: certificates, bodies, stored models and the log's checksums.
 
     Returns:
         The headers, oldest first.
@@ -45,12 +45,12 @@ def require_blocks(reader: ChainReader) -> list[Header]:
         VerificationError: A block is not certified, or a body or a model does not match its header.
         DataError: A block is missing, or the log is damaged.
     """
-    client = LightClient(reader.genesis)
+    light_client = LightClient(reader.genesis)
     headers = []
     heights_by_digest = {reader.genesis.initial_model: 0}
     for height in range(1, reader.height + 1):
         block = reader.require_block(height)
-        client.accept(block.header, block.certificate)
+        light_client.accept(block.header, block.certificate)
         require_body(block)
         headers.append(block.header)
         heights_by_digest |= dict.fromkeys(block.header.vectors, height)
@@ -66,7 +66,7 @@ def require_blocks(reader: ChainReader) -> list[Header]:
 
 
 def require_template(closed: ClosedRound, stored: Block) -> None:
-    """Check that a stored block has the header from the log. The results of their aggregation may differ.
+    """Check a stored block's header against the round that the log has closed, except for the aggregation's result.
 
     Raises:
         VerificationError: The headers differ in another field.
@@ -100,17 +100,17 @@ def read_certified_state(genesis: Genesis, ledger: LedgerPeer) -> ChainState:
         VerificationError: The block is not certified.
         TransientError: The ledger does not have the block's state yet.
     """
-    newest = ledger.get_head()
-    if newest is None:
+    newest_block = ledger.get_head()
+    if newest_block is None:
         return build_initial_state(genesis)
 
-    client = build_light_client(genesis, ledger)
-    client.require_certified(newest.header, newest.certificate)
+    light_client = build_light_client(genesis, ledger)
+    light_client.require_certified(newest_block.header, newest_block.certificate)
 
-    data = ledger.get_state(newest.header.state)
+    data = ledger.get_state(newest_block.header.state)
     if data is None:
-        raise TransientError(f"The ledger has no state of block {newest.height} yet; try again.", RETRY_S)
-    return client.build_state(newest, decode_state(data, newest.header.state))
+        raise TransientError(f"The ledger has no state of block {newest_block.height} yet; try again.", RETRY_S)
+    return light_client.build_state(newest_block, decode_state(data, newest_block.header.state))
 
 
 def read_newest_state(reader: ChainReader) -> ChainState:
@@ -121,12 +121,13 @@ def read_newest_state(reader: ChainReader) -> ChainState:
         DataError: The block is missing, or the log is damaged.
         TransientError: A server does not answer.
     """
-    if reader.height:
+    if reader.height > 0:
         block = read_certified_block(reader, reader.height)
         data = reader.state(block.header.state)
         if data is not None:
             return reader.light_client.build_state(block, decode_state(data, block.header.state))
 
+    # No state is stored, so replay the log.
     state = reader.begin()
     for step in fold_log(state, reader.records()):
         state = step.after
@@ -156,5 +157,6 @@ def require_model_digest(spec: ModelSpec, data: memoryview, digest: bytes, heigh
     Raises:
         VerificationError: The size or the digest is wrong.
     """
-    if len(data) != 4 * spec.size or compute_encoded_digest(data, spec.chunk_size) != digest:
+    expected_bytes = 4 * spec.size  # float32
+    if len(data) != expected_bytes or compute_encoded_digest(data, spec.chunk_size) != digest:
         raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")

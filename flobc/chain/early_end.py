@@ -13,30 +13,32 @@ from flobc.protocol.messages import Presence, Status, get_record_type, read_reco
 def has_ended_early(genesis: Genesis, records: Iterable[bytes], height: int) -> bool:
     """Return whether too few trainers have steps left after a block (SYNC-27).
 
-    No block holds the last leave, so the trainers' signatures are the proof.
+    A trainer whose script ends announces this in a signed Presence record. No block follows the last of these
+    records, so they are read from the log, and the trainers' signatures are the proof.
 
     Args:
         genesis: The chain's genesis. Members and params must never have changed, as in a study.
         records: The records of the log, in order.
         height: The height of the block.
     """
-    # Other tasks have no loop that could end. A trainer could otherwise pass off the first blocks as the whole study.
+    # Only a script has its own training loop that can end. With any other task, a trainer could claim to have finished
+    # and so pass off the first blocks as the whole study.
     if not is_script(genesis.task):
         return False
 
-    chain = get_chain_id(genesis)
-    prefix = bytes([get_record_type(Presence)])
-    newest: dict[bytes, Presence] = {}
+    chain_id = get_chain_id(genesis)
+    presence_prefix = bytes([get_record_type(Presence)])
+    newest_by_trainer: dict[bytes, Presence] = {}
     for data in records:
-        if data[:1] != prefix:  # saves decoding all other records
+        if data[:1] != presence_prefix:  # saves decoding all other records
             continue
         record = read_record(data)
-        if isinstance(record, Presence) and record.chain == chain and verify_message(record):
-            newest[record.trainer] = record
+        if isinstance(record, Presence) and record.chain == chain_id and verify_message(record):
+            newest_by_trainer[record.trainer] = record
 
-    finished = sum(
+    num_finished = sum(
         record.status is Status.FINISHED and record.height <= height
-        for key, record in newest.items()
+        for key, record in newest_by_trainer.items()
         if key in genesis.trainers
     )
-    return are_too_few_left(genesis.params, len(genesis.trainers), finished)
+    return are_too_few_left(genesis.params, len(genesis.trainers), num_finished)

@@ -131,35 +131,37 @@ def write_export(
     pruned_best = read_pruned_best(reader) if best_model else None
     best = pruned_best
     head = None
-    updates: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
+    update_ids: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
     for block in read_blocks(reader):
         if payloads:
-            updates.update(dict.fromkeys(decision.update for decision in block.body.decisions))
+            update_ids.update(dict.fromkeys(decision.update for decision in block.body.decisions))
         if head is not None:  # the model before the first block is written anyway
             best = choose_best(best, head.certified_header, block.certified_header)
         head = block
 
-    models = _list_boundary_models(reader, head, readable=readable)
+    model_digests = _list_boundary_models(reader, head, readable=readable)
     if best is not None and best_model:
-        models.add(best.block.header.model)
+        model_digests.add(best.block.header.model)
 
     payload_reader = None
     if readable and reader.genesis.params.payloads == "encrypted":
         payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets)
 
-    blocks = reader.height - reader.first + 1
-    total = blocks + len(models) + len(updates) + len((GENESIS, LOG, MANIFEST, TESTS))
+    num_blocks = reader.height - reader.first + 1
+    num_entries = num_blocks + len(model_digests) + len(update_ids) + len((GENESIS, LOG, MANIFEST, TESTS))
     if reader.study_proof is not None:
-        total += 1
+        num_entries += 1
 
-    with zipfile.ZipFile(file, "w") as target:
+    with zipfile.ZipFile(file, "w") as zip_file:
         if pruned_best is not None:
-            _write_entry(target, BEST, [encode(pruned_best)])
-        for done, (name, pieces) in enumerate(_read_entries(reader, updates, models, head, payload_reader), 1):
+            _write_entry(zip_file, BEST, [encode(pruned_best)])
+        for num_written, (name, pieces) in enumerate(
+            _read_entries(reader, update_ids, model_digests, head, payload_reader), 1
+        ):
             if pieces is not None:
-                _write_entry(target, name, pieces)
+                _write_entry(zip_file, name, pieces)
             if progress is not None:
-                progress(done, total)
+                progress(num_written, num_entries)
 
 
 def _list_boundary_models(reader: ChainReader, head: Block | None, *, readable: bool) -> set[bytes]:
@@ -192,7 +194,15 @@ def _read_entries(
     head: Block | None,
     payload_reader: PayloadReader | None,
 ) -> Iterator[tuple[str, Pieces | None]]:
-    """Yield the name and content of every entry. The content is None if the source lacks it."""
+    """Yield the name and content of every entry of an export. The content is None if the source lacks it.
+
+    Args:
+        reader: The chain to export.
+        updates: The ids of the updates whose payloads are included.
+        models: The digests of the models to include.
+        head: The newest block, or None if the chain has no block yet.
+        payload_reader: The reader that finds the updates' secrets, or None to export no secrets.
+    """
     for block in read_blocks(reader):
         yield get_block_entry(block.height), [encode(block)]
 
@@ -235,7 +245,7 @@ def _build_manifest(reader: ChainReader, head: Block | None) -> dict[str, object
 def _read_update_entries(
     reader: ChainReader, updates: Iterable[bytes], payload_reader: PayloadReader | None
 ) -> Iterator[tuple[str, Pieces | None]]:
-    """Yield the entry of each payload, and then that of their secrets if there is a ``payload_reader``."""
+    """Yield the entry of each update's payload. With a ``payload_reader``, also yield one entry with their secrets."""
     secrets = {}
     has_payloads = False
     for update in updates:
@@ -243,7 +253,7 @@ def _read_update_entries(
         yield get_payload_entry(update), None if payload is None else encode_payload(payload)
         if payload_reader is not None and payload is not None:
             has_payloads = True
-            with suppress(NotFoundError):  # faulty, or erased
+            with suppress(NotFoundError):  # the update is faulty, or its secret was erased
                 secrets[update.hex()] = payload_reader.find_secret(payload).hex()
 
     if has_payloads and not secrets:

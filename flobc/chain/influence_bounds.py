@@ -56,13 +56,14 @@ def compute_influence(params: ChainParams, trainers: Collection[bytes], count: i
         >>> [round(float(value), 2) for value in compute_influence(ChainParams(), trainers, 1)]
         [0.17, 0.33]
     """
-    agreed = get_agreed_sizes(params.weights)
+    agreed_sizes = get_agreed_sizes(params.weights)
     if params.weights.weight_by == "equal":
-        agreed = dict.fromkeys(trainers, 1)
-    largest_first = sorted((key for key in trainers if key in agreed), key=agreed.__getitem__, reverse=True)
-    sizes = [agreed[key] for key in largest_first]
+        agreed_sizes = dict.fromkeys(trainers, 1)
+    largest_first = sorted((key for key in trainers if key in agreed_sizes), key=agreed_sizes.__getitem__, reverse=True)
+    sizes = [agreed_sizes[key] for key in largest_first]
 
     def compute_bound(gains: Sequence[Fraction]) -> Fraction:
+        """Return the largest sum of weight times gain. ``gains`` has one factor for each of ``sizes``."""
         by_weight_limit = count * Fraction(find_weight_limit(params.weights, len(trainers)), WEIGHT_ONE)
         is_unlimited = params.weights.weight_by == "claims"
         by_sizes = Fraction(1) if is_unlimited else _compute_bound_by_sizes(sizes, gains, len(trainers), count)
@@ -71,7 +72,7 @@ def compute_influence(params: ChainParams, trainers: Collection[bytes], count: i
     share = compute_bound([Fraction(1)] * len(sizes))
 
     norm_factor = Fraction(params.aggregation.norm_factor_ppm, PPM)
-    if not norm_factor or params.scoring.mode == "alone":
+    if norm_factor == 0 or params.scoring.mode == "alone":
         return Influence(share, step=None)
     if any(key in trainers for key in params.scoring.known_to_differ):
         norm_factor *= KNOWN_TO_DIFFER_FACTOR
@@ -82,27 +83,32 @@ def compute_influence(params: ChainParams, trainers: Collection[bytes], count: i
 
 
 def _compute_bound_by_sizes(sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, count: int) -> Fraction:
-    """Return the largest sum of weight times gain over ``count`` trainers. A trainer that only claims has the gain 1.
+    """Return the largest sum of weight times gain that any ``count`` trainers can reach together.
 
-    ``sizes`` are the agreed ones in descending order, and ``gains`` belong to them.
+    Args:
+        sizes: The agreed numbers of examples, in descending order. All other trainers only claim a number.
+        gains: The factor on the weight of each trainer in ``sizes``. A trainer that only claims has the gain 1.
+        trainers: The number of all trainers.
+        count: The number of trainers that act together.
     """
-    claiming = trainers - len(sizes)
+    num_claiming = trainers - len(sizes)
     # More than half of the trainers reach the limit on claims (AGG-W2). At worst, all others claim almost nothing.
-    at_limit = trainers // 2 + 1 - len(sizes)
+    num_at_limit = trainers // 2 + 1 - len(sizes)
     if not sizes:
-        return Fraction(count, at_limit)
+        return Fraction(count, num_at_limit)
 
     # Item i is what the i largest trainers with an agreed size gain together.
     gain_of_largest = [Fraction(0), *accumulate(size * gain for size, gain in zip(sizes[:count], gains, strict=False))]
-    total = sum(sizes)
-    bound = gain_of_largest[-1] / total
+    agreed_total = sum(sizes)
+    bound = gain_of_largest[-1] / agreed_total
 
-    # The result is monotonic in the liars' claims, so the worst is none, as above, or the limit.
-    for liars in range(1, min(count, claiming) + 1):
-        claimed = liars * sizes[-1]
-        all_claimed = max(liars, at_limit) * sizes[-1]
-        agreed_gain = gain_of_largest[min(count - liars, len(sizes))]
-        bound = max(bound, (agreed_gain + claimed) / (total + all_claimed))
+    # The bound is monotonic in the sizes that liars claim. So the worst case is that they claim nothing, as above, or
+    # the most that counts, which is the smallest agreed size.
+    for num_liars in range(1, min(count, num_claiming) + 1):
+        size_of_liars = num_liars * sizes[-1]
+        size_of_all_claims = max(num_liars, num_at_limit) * sizes[-1]
+        agreed_gain = gain_of_largest[min(count - num_liars, len(sizes))]
+        bound = max(bound, (agreed_gain + size_of_liars) / (agreed_total + size_of_all_claims))
     return bound
 
 
@@ -117,20 +123,22 @@ def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
     if params.sync.draws_samples:
         return "not known, because it depends on the trainers that a round draws"
 
-    of_one = compute_influence(params, trainers, 1)
-    is_bounded = of_one.step is not None
-    if of_one.share == 1 and not is_bounded:
+    single_influence = compute_influence(params, trainers, 1)
+    is_bounded = single_influence.step is not None
+    if single_influence.share == 1 and not is_bounded:
         return "no limit"
 
-    clauses = [f"one trainer at most {_show(of_one)}"]
-    third = count_third(len(trainers))
-    if third > 1:
-        clauses.append(f"any {third} together at most {_show(compute_influence(params, trainers, third))}")
-    rest = "" if is_bounded else "; no fixed limit on the length of an update"
-    return f"{', '.join(clauses)}, in a round with all trainers at equal trust{rest}"
+    clauses = [f"one trainer at most {_format_bounds(single_influence)}"]
+    num_colluding = count_third(len(trainers))
+    if num_colluding > 1:
+        clauses.append(
+            f"any {num_colluding} together at most {_format_bounds(compute_influence(params, trainers, num_colluding))}"
+        )
+    caveat = "" if is_bounded else "; no fixed limit on the length of an update"
+    return f"{', '.join(clauses)}, in a round with all trainers at equal trust{caveat}"
 
 
-def _show(influence: Influence) -> str:
+def _format_bounds(influence: Influence) -> str:
     """Return the bounds rounded up, so that they stay true."""
     share = f"{ceil(100 * influence.share)}% of the weight"
     if influence.step is None:

@@ -53,19 +53,19 @@ def build_inventory(present: Iterable[str], proven: Collection[str], parts: Mapp
 
 
 def list_files(folder: Path) -> Iterator[str]:
-    """Yield the path of everything below a folder, except its readable subfolders. No link is followed."""
-    waiting = [""]
-    while waiting:
-        prefix = waiting.pop()
+    """Yield the relative path of every file, link and unreadable subfolder below a folder. No link is followed."""
+    pending_folders = [""]
+    while pending_folders:
+        prefix = pending_folders.pop()
         try:
             entries = list(os.scandir(folder / prefix))
-        except OSError:  # it may hold anything, so it is named itself
+        except OSError:  # an unreadable folder may hold anything, so the folder itself is reported
             yield prefix or "./"
             continue
 
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
-                waiting.append(f"{prefix}{entry.name}/")
+                pending_folders.append(f"{prefix}{entry.name}/")
             else:
                 yield f"{prefix}{entry.name}"
 

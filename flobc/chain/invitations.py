@@ -111,6 +111,7 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
 
 
 def _read_invited(text: bytes) -> Invited:
+    """Parse an invitation file. Raise ValueError if its format, its secret key or its signature is wrong."""
     data = json.loads(text)
     if (data["format"], data["version"]) != (FORMAT, VERSION):
         raise ValueError
@@ -167,28 +168,31 @@ def find_join_refusal(state: ChainState, join: Join) -> str | None:
     core = state.core
     invitation = join.invitation
     admission = state.params.admission
-    name = short_id(join.trainer)
+    short_key = short_id(join.trainer)
 
     if join.trainer in state.validators:
-        return f"the key {name} is a validator of this chain; a trainer needs its own key."
+        return f"the key {short_key} is a validator of this chain; a trainer needs its own key."
     if join.trainer in core.removed:
         return (
-            f"the validators have removed the key {name}; only they can admit it again (flobc ops reconfigure --help)."
+            f"the validators have removed the key {short_key}; only they can admit it again "
+            "(flobc ops reconfigure --help)."
         )
     if admission.mode == "allowlist":
         return (
-            f"the key {name} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
+            f"the key {short_key} is not on its allowlist; use the key of one of the chain's trainers, or ask the "
             "validators to add this one (flobc ops reconfigure --help)."
         )
 
-    trainers = len(core.trainers) + state.unseen_trainers
-    if trainers >= admission.max_trainers:
-        return f"the chain has {trainers} trainers, which is its maximum."
+    num_trainers = len(core.trainers) + state.unseen_trainers
+    if num_trainers >= admission.max_trainers:
+        return f"the chain has {num_trainers} trainers, which is its maximum."
     if admission.mode == "open":
         return None
 
     if invitation is None or invitation.operator != admission.operator:
-        return f"the key {name} needs an invitation of the chain's operator (flobc ops member invite); give its file."
+        return (
+            f"the key {short_key} needs an invitation of the chain's operator (flobc ops member invite); give its file."
+        )
     if core.height >= invitation.expires_height:
         return f"the invitation expired at height {invitation.expires_height}; ask the operator for a new one."
     if core.invitations.get(invitation.invite_key, 0) >= invitation.max_joins:

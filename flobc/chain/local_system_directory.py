@@ -117,8 +117,8 @@ def load_plan(root: Path) -> SystemPlan:
     except FileNotFoundError as error:
         raise DataError(f"No system was started in {root}; start one with: flobc up --dir {root}") from error
     except ValidationError as error:
-        first = error.errors()[0]
-        problem = f"{'.'.join(map(str, first['loc']))}: {first['msg']}".removeprefix(": ")
+        first_error = error.errors()[0]
+        problem = f"{'.'.join(map(str, first_error['loc']))}: {first_error['msg']}".removeprefix(": ")
         raise DataError(f"The file {root / MARKER} is damaged ({problem}); restore it from a copy.") from error
     except (OSError, ValueError) as error:
         raise DataError(f"The file {root / MARKER} is damaged ({error}); restore it from a copy.") from error

@@ -86,13 +86,14 @@ def open_segments(
             continue
 
         open_reader = location if callable(location) else partial(open_location, location, find_tls)
-        segment, probed = _probe(open_reader, is_alone=len(locations) == 1)
-        others = () if callable(location) else _list_system(location)
-        segments.append(dataclasses.replace(segment, others=others))
+        segment, probed_reader = _probe(open_reader, is_alone=len(locations) == 1)
+        other_files = () if callable(location) else _list_system(location)
+        segments.append(dataclasses.replace(segment, others=other_files))
         if key_source is None or not key_source.keys:
-            key_source = probed
+            key_source = probed_reader
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
+        """Open a segment with the user's keys, or else with those that are stored beside another segment."""
         reader = attach_decryption_keys(open_segment(), key_file, secrets)
         if key_source is not None and not reader.keys and secrets is None:
             reader.keys = key_source.keys
@@ -113,7 +114,10 @@ def _list_archive(location: str) -> list[Segment]:
 
 
 def _list_system(location: str) -> tuple[str, ...]:
-    """Return all that a system's directory holds. Its chain is read from its servers' data, so no file is proven."""
+    """Return the paths in a system's directory, or nothing for another kind of location.
+
+    A system's chain is read from its servers' data, so verification reports all these paths as not proven.
+    """
     root = expand_path(location)
     if parse_ledgers(location) or not is_system_directory(root):
         return ()
@@ -121,9 +125,10 @@ def _list_system(location: str) -> tuple[str, ...]:
 
 
 def _probe(open_reader: Callable[[], ChainReader], *, is_alone: bool) -> tuple[Segment, ChainReader]:
-    """Return the segment at a location, and its reader, which knows the keys and secrets stored there.
+    """Open a location to learn its range of blocks. Return its segment, and a reader with the keys stored there.
 
-    If there are other segments, it is opened again in its turn, because ledgers may have deleted blocks by then.
+    If the location is the only one, the segment reuses this reader. Otherwise the reader is closed, and the segment
+    opens a new one when it is verified, because ledgers may have deleted blocks by then.
     """
     reader = open_reader()
     if is_alone:

@@ -12,7 +12,7 @@ from flobc.protocol.versions import PROTOCOL_VERSION
 from flobc.version import __version__
 
 _MAX_BYTES = 1 << 20
-_MISSING = "not installed"
+_NOT_INSTALLED = "not installed"
 _PACKAGES = ("numpy", "numba", "torch")
 _PACKAGES_OF_TASKS = ("scikit-learn", "transformers", "jax", "tensorflow", "flwr")
 _CPU_INFO = Path("/proc/cpuinfo")
@@ -26,7 +26,7 @@ def describe_machine() -> str:
     versions = []
     for name in _PACKAGES + _PACKAGES_OF_TASKS:
         version = find_version(name)
-        if name in _PACKAGES or version != _MISSING:
+        if name in _PACKAGES or version != _NOT_INSTALLED:
             versions.append(f"{name} {version}")
 
     return (
@@ -55,4 +55,4 @@ def find_version(package: str) -> str:
     try:
         return metadata.version(package)
     except metadata.PackageNotFoundError:
-        return _MISSING
+        return _NOT_INSTALLED

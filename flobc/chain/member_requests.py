@@ -56,23 +56,23 @@ def send_requests(
         TransientError: Kafka or the ledger does not answer, or the time runs out.
     """
     deadline_s = time.monotonic() + timeout_s
-    sent_s = -RESEND_S
+    last_sent_s = -RESEND_S
     while True:
         state = read_certified_state(genesis, ledger)
-        pending = [request for request in requests if not is_accepted(state, request)]
-        if not pending:
+        pending_requests = [request for request in requests if not is_accepted(state, request)]
+        if not pending_requests:
             return state
 
         now_s = time.monotonic()
         if now_s > deadline_s:
             raise TransientError(
-                f"The chain did not accept {len(pending)} of {len(requests)} requests within {timeout_s:.0f} s (newest "
-                f"block: {state.height}). Check that it still makes blocks, and run the same command again.",
+                f"The chain did not accept {len(pending_requests)} of {len(requests)} requests within {timeout_s:.0f} "
+                f"s (newest block: {state.height}). Check that it still makes blocks, and run the same command again.",
                 RESEND_S,
             )
 
-        if now_s - sent_s >= RESEND_S:
-            for request in pending:
+        if now_s - last_sent_s >= RESEND_S:
+            for request in pending_requests:
                 send_request(updates, request)
-            sent_s = now_s
+            last_sent_s = now_s
         time.sleep(POLL_S)

@@ -104,20 +104,20 @@ class ModelHistory:
         self._on_fetch = on_fetch
 
         self._coding = build_step_coding(genesis)
-        self._first = ModelEntry(0, (genesis.initial_model,), None)
+        self._initial_entry = ModelEntry(0, (genesis.initial_model,), None)
         self.longest_interval = choose_interval(self._coding.steps_per_model)
         self.interval = self.longest_interval
 
         self._checked_first = False
         self._last_compared = build_initial_state(genesis).head.certified_header
-        self._computable: _ModelAt | None = None  # the newest model that is known to follow from the stores
+        self._newest_computable: _ModelAt | None = None  # the newest model that is known to follow from the stores
         self._prefetched: _Prefetch | None = None
 
     def get(self, digest: bytes) -> Vector | None:
-        """Return a model, a moment or a residual (float32[D]) of one of the newest blocks, or None.
+        """Return a model, a moment or a residual (float32[D]) of a recent block, or None if it is not available.
 
-        What the stores cannot give for the two newest blocks comes from the validators, such as their moments. So
-        does the best model, if this ledger has missed its steps.
+        If the stores cannot give the vector, the validators are asked, but only for the vectors of the two newest
+        blocks and for the best model.
 
         Raises:
             DataError: The stores are damaged, and no validator has the vector.
@@ -162,39 +162,44 @@ class ModelHistory:
 
     def add(self, header: Header) -> None:
         """Store a block's entry, and its step if a validator has it."""
-        self._stores.index.put(build_entry(header))  # first, so that other ledgers do not delete the step
+        # Write the entry before the step, because ledgers that share the stores delete steps without an entry.
+        self._stores.index.put(build_entry(header))
 
-        digest = header.model_step
-        if digest is not None and not self._stores.steps.has(digest):
+        step_digest = header.model_step
+        if step_digest is not None and not self._stores.steps.has(step_digest):
             try:
-                step = self._await_prefetched(digest) or self._fetch_step(digest)
-            except DataError as error:  # as after a power failure; the whole model replaces the step
+                step = self._await_prefetched(step_digest) or self._fetch_step(step_digest)
+            except DataError as error:  # the step is damaged, as after a power failure; the whole model replaces it
                 logger.warning("%s", error)
                 step = None
             if step is None:
                 return
-            self._stores.steps.put(digest, step)
+            self._stores.steps.put(step_digest, step)
 
         # The new model follows from the last computable one if there is a step, or if it has not changed.
-        if self._computable is not None and self._computable.height + 1 == header.height:
-            is_complete = digest is not None or self._computable.model == header.model
-            self._computable = _ModelAt(header.height, header.model) if is_complete else None
+        if self._newest_computable is not None and self._newest_computable.height + 1 == header.height:
+            is_complete = step_digest is not None or self._newest_computable.model == header.model
+            self._newest_computable = _ModelAt(header.height, header.model) if is_complete else None
 
     def compare(self, block: CertifiedHeader) -> None:
-        """Store the model of a new block's parent as the best one, if the block's metrics show that it is."""
+        """Record the parent of a new block as the best model so far, if it is.
+
+        A block's header has the validators' metrics of its parent's model. If the parent block is not available,
+        nothing is recorded.
+        """
         parent = self._last_compared
         self._last_compared = block
         if parent.header.height + 1 != block.header.height:
-            stored = None
+            stored_parent = None
             with suppress(DataError):
-                stored = self._stores.blocks.get(block.header.height - 1)
-            if stored is None:
+                stored_parent = self._stores.blocks.get(block.header.height - 1)
+            if stored_parent is None:
                 return
-            parent = stored.certified_header
+            parent = stored_parent.certified_header
 
-        known = self._stores.index.get_best()
-        best = choose_best(known, parent, block)
-        if best is not None and best is not known:
+        previous_best = self._stores.index.get_best()
+        best = choose_best(previous_best, parent, block)
+        if best is not None and best is not previous_best:
             self._stores.index.put_best(best)
 
     def require(self, header: Header) -> None:
@@ -203,16 +208,17 @@ class ModelHistory:
         After a start or a gap, the model is really computed, so that damage is found.
         """
         wanted = _ModelAt(header.height, header.model)
-        if self._computable != wanted and self._try_compute(header.model) is None:
+        if self._newest_computable != wanted and self._try_compute(header.model) is None:
             self._require_fetched(header.model)
-        self._computable = wanted
+        self._newest_computable = wanted
 
     def take_snapshot_if_due(self, header: Header) -> bool:
         """Store the newest block's model as a snapshot if the last one is old or lost. Return whether it did."""
         entries = self._stores.index.list_entries()
         path = self._find_path(entries, header.height)
         if path is not None and len(path.entries) < self.interval:
-            # Snapshots that had to be fetched, and blocks without a step, must not let the stores grow forever.
+            # No snapshot is due, but old entries are still deleted. Otherwise snapshots that had to be fetched, and
+            # blocks without a step, would let the stores grow forever.
             if entries and entries[0].height < path.snapshot.height - self.interval:
                 self._drop_before(self._find_oldest_needed(entries, path.snapshot.height))
             return False
@@ -236,22 +242,29 @@ class ModelHistory:
                 self._fetch_vector(digest)
 
     def make_room(self) -> None:
-        """Halve the interval, and keep only one snapshot of the newest model. The best model is the last to go."""
+        """Free space in a full store: halve the interval, and delete all steps and all but a few models.
+
+        The first and the newest model stay. So does the best one, unless the interval is already 1.
+        """
         best = self._stores.index.get_best() if self.interval > 1 else None
         self.interval = max(1, self.interval // 2)
 
         entries = self._stores.index.list_entries()
-        newest = next((entry for entry in reversed(entries) if entry.height <= self._stores.blocks.height), self._first)
-        kept = [newest.model] if best is None else [newest.model, best.block.header.model]
-        computed = {digest: self._try_compute(digest) for digest in kept if not self._stores.models.has(digest)}
+        newest_entry = next(
+            (entry for entry in reversed(entries) if entry.height <= self._stores.blocks.height), self._initial_entry
+        )
+        kept_digests = [newest_entry.model] if best is None else [newest_entry.model, best.block.header.model]
+        computed_models = {
+            digest: self._try_compute(digest) for digest in kept_digests if not self._stores.models.has(digest)
+        }
 
         # Delete first, because the store is full. The models to keep were computed while their steps existed.
-        self._computable = None
+        self._newest_computable = None
         self._stores.steps.keep_only(frozenset())
-        self._stores.models.keep_only(frozenset({self._genesis.initial_model, *kept}))
-        self._stores.index.drop(newest.height)
+        self._stores.models.keep_only(frozenset({self._genesis.initial_model, *kept_digests}))
+        self._stores.index.drop(newest_entry.height)
 
-        for digest, model in computed.items():
+        for digest, model in computed_models.items():
             if model is not None:
                 self._stores.models.put(digest, model)
 
@@ -261,19 +274,22 @@ class ModelHistory:
         return next((entry.height for entry in near if self._stores.models.has(entry.model)), snapshot)
 
     def _find_path(self, entries: list[ModelEntry], height: int) -> _Path | None:
-        """Return the way from the nearest snapshot to the model at ``height``, or None if there is a gap."""
-        by_height = {entry.height: entry for entry in (self._first, *entries)}
-        later: list[ModelEntry] = []
+        """Return the nearest snapshot at or below ``height``, and the entries that lead from it to that height.
+
+        Return None if an entry or a step between them is missing.
+        """
+        by_height = {entry.height: entry for entry in (self._initial_entry, *entries)}
+        later_entries: list[ModelEntry] = []
         while height in by_height:
             entry = by_height[height]
-            if later and later[-1].step is None and later[-1].model != entry.model:
+            if later_entries and later_entries[-1].step is None and later_entries[-1].model != entry.model:
                 return None  # the model changed, but no step leads to it
             if self._stores.models.has(entry.model):
-                return _Path(entry, later[::-1])
+                return _Path(entry, later_entries[::-1])
             if entry.step is not None and not self._stores.steps.has(entry.step):
                 return None
 
-            later.append(entry)
+            later_entries.append(entry)
             height -= 1
         return None
 
@@ -290,7 +306,8 @@ class ModelHistory:
         if path is None or model is None:
             return None
 
-        out = None  # the snapshot itself belongs to its store
+        # The store owns the snapshot's array. So the first step allocates a new one, which later steps overwrite.
+        out = None
         for entry in path.entries:
             if entry.step is None:
                 continue
@@ -314,7 +331,8 @@ class ModelHistory:
             return None
 
     def _ask_validators(self, digest: bytes) -> Vector | None:
-        # Only digests from headers, so that no client can make the validators search or send anything else.
+        """Fetch a vector of the two newest blocks, or the best model. Return None for others, and in an outage."""
+        # The restriction keeps a client of the ledger from making the validators search for or send anything else.
         is_recent = any(digest in entry.vectors for entry in self._stores.index.list_entries()[-2:])
         best = self._stores.index.get_best()
         is_best = best is not None and best.block.header.model == digest
@@ -355,24 +373,29 @@ class ModelHistory:
         if not self._fetch_vector(digest):
             raise TransientError(f"no validator has model {digest.hex()[:12]} now", RETRY_S)
 
-    def _keep_best(self, first: int) -> set[bytes]:
-        """Store the best model if it is below the height ``first`` and there is room. Return the digests to keep."""
+    def _keep_best(self, oldest_height: int) -> set[bytes]:
+        """Store the best model as a whole if there is room and its steps, below ``oldest_height``, will be deleted.
+
+        Returns:
+            A set with the best model's digest, or an empty set if no model is best yet.
+        """
         best = self._stores.index.get_best()
         if best is None:
             return set()
 
         digest = best.block.header.model
-        if best.height < first and self.interval > 1 and not self._stores.models.has(digest):
+        if best.height < oldest_height and self.interval > 1 and not self._stores.models.has(digest):
             model = self._try_compute(digest)
             if model is not None:
                 self._stores.models.put(digest, model)
         return {digest}
 
     def _drop_before(self, height: int) -> None:
-        kept = self._keep_best(height)
+        """Delete the entries, steps and models of the blocks below a height, except the first and the best model."""
+        best_digests = self._keep_best(height)
         self._stores.index.drop(height)
 
         entries = self._stores.index.list_entries()
-        vectors = {digest for entry in (self._first, *entries) for digest in entry.vectors}
-        self._stores.models.keep_only(frozenset(vectors | kept))
+        vectors = {digest for entry in (self._initial_entry, *entries) for digest in entry.vectors}
+        self._stores.models.keep_only(frozenset(vectors | best_digests))
         self._stores.steps.keep_only(frozenset(entry.step for entry in entries if entry.step is not None))

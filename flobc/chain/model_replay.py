@@ -103,6 +103,7 @@ class ModelReplay:
         return missing
 
     def _recompute(self, block: Block) -> str | None:
+        """Aggregate a block's updates again and compare the result. Return None, or a clause on what is missing."""
         inputs = get_inputs(block.body)
         parent = self._parent
         restart = block.header.restart
@@ -110,19 +111,19 @@ class ModelReplay:
             _require_result(block, build_unchanged_result(parent, restart=restart))
             return None
 
-        state = get_optimizer_state(self._params, parent, restart=restart)
-        optimizer_vectors = () if state is None else state.vectors
+        optimizer_state = get_optimizer_state(self._params, parent, restart=restart)
+        optimizer_vectors = () if optimizer_state is None else optimizer_state.vectors
         for digest in (parent.model, *optimizer_vectors, *parent.rule_state):
             if not self._load_vector(digest):
                 self.lacks_base = True
                 return f"the {_name_vector(digest, parent)} of height {parent.height} is not stored"
 
         payloads: dict[bytes, Payload] = {}
-        for item in inputs:
-            payload = self._load_payload(block.height, item.update, item.header)
+        for round_input in inputs:
+            payload = self._load_payload(block.height, round_input.update, round_input.header)
             if payload is None:
-                return f"the payload of update {item.update.hex()[:12]} is not stored"
-            payloads[item.update] = payload
+                return f"the payload of update {round_input.update.hex()[:12]} is not stored"
+            payloads[round_input.update] = payload
 
         sources = Sources(
             lambda update, _: self._engine.read(payloads[update]),
@@ -130,8 +131,9 @@ class ModelReplay:
             block.body.unmasking,
             round=(block.body, parent),
         )
+        parent_model = self.vectors[parent.model]
         try:
-            aggregated = self._engine.aggregate(self._params, inputs, self.vectors[parent.model], state, sources)
+            aggregated = self._engine.aggregate(self._params, inputs, parent_model, optimizer_state, sources)
         except NotFoundError as error:
             return str(error)
         except ProtocolError as error:
@@ -151,37 +153,43 @@ class ModelReplay:
         return True
 
     def _load_payload(self, height: int, update: bytes, header: UpdateHeader) -> Payload | None:
+        """Return an update's payload after checking it against ``header`` from the block, or None if it is not stored.
+
+        If the payload was also stored with exactly this header, the update is added to ``proven_updates``.
+        """
         with damage_breaks(height, "ROUND-4"):
             payload = self._reader.payload(update)
         if payload is None:
             return None
 
         # The caller has checked the header in the block's body, so an equal one needs no check.
-        name = update.hex()[:12]
+        short_update_id = update.hex()[:12]
         has_certified_header = payload.header == header
         if not has_certified_header:
             _require_valid_header(height, update, payload.header)
 
-        signed = Payload(header, payload.chunks)
-        if not is_complete(signed):
+        signed_payload = Payload(header, payload.chunks)
+        if not is_complete(signed_payload):
             raise VerificationError(
-                height, "ROUND-4", f"the stored chunks of update {name} do not hash to the root that its trainer signed"
+                height,
+                "ROUND-4",
+                f"the stored chunks of update {short_update_id} do not hash to the root that its trainer signed",
             )
 
         if has_certified_header:
             self.proven_updates.append(update)
-        return signed
+        return signed_payload
 
 
-def _require_valid_header(height: int, update: bytes, stored: UpdateHeader) -> None:
+def _require_valid_header(height: int, update: bytes, stored_header: UpdateHeader) -> None:
     """Check that the header which is stored with a payload is that of this update, and that its trainer signed it."""
     name = update.hex()[:12]
-    actual = compute_update_id(stored)
-    if actual != update:
+    actual_id = compute_update_id(stored_header)
+    if actual_id != update:
         raise VerificationError(
-            height, "ROUND-4", f"the payload stored as update {name} belongs to update {actual.hex()[:12]}"
+            height, "ROUND-4", f"the payload stored as update {name} belongs to update {actual_id.hex()[:12]}"
         )
-    if not verify_header(stored):
+    if not verify_header(stored_header):
         raise VerificationError(height, "WIRE-9", f"the signature stored with update {name} is not its trainer's")
 
 
@@ -192,22 +200,25 @@ def _name_vector(digest: bytes, header: Header) -> str:
     return "model" if digest == header.model else "state of the server optimiser"
 
 
-def _require_result(block: Block, actual: RoundResult) -> None:
+def _require_result(block: Block, recomputed: RoundResult) -> None:
     """Check that a block states the recomputed result."""
-    stated = block.result
-    if actual.model != stated.model:
-        reason = f"the payloads give model {actual.model.hex()[:12]}, but the header names {stated.model.hex()[:12]}"
+    stated_result = block.result
+    if recomputed.model != stated_result.model:
+        reason = (
+            f"the payloads give model {recomputed.model.hex()[:12]}, but the header names "
+            f"{stated_result.model.hex()[:12]}"
+        )
         raise VerificationError(block.height, "AGG", reason)
-    if actual.model_step != stated.model_step:
+    if recomputed.model_step != stated_result.model_step:
         raise VerificationError(block.height, "AGG-50", "the payloads give another step than the header names")
 
-    if actual.optimizer != stated.optimizer:
+    if recomputed.optimizer != stated_result.optimizer:
         reason = "the payloads give another state of the server optimiser than the header names"
         raise VerificationError(block.height, "AGG-44", reason)
-    if actual.rule_state != stated.rule_state:
+    if recomputed.rule_state != stated_result.rule_state:
         raise VerificationError(block.height, "AGG-54", "the rule computes another state than the header names")
 
-    if actual != stated:
+    if recomputed != stated_result:
         reason = "the payloads give another rule, other shares or other treatments than the block states"
         raise VerificationError(block.height, "AGG-32", reason)
 

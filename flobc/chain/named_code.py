@@ -33,7 +33,7 @@ _marked: set[Path] = set()
 
 
 def mark_own(root: Path) -> None:
-    """Remember that this user has named all code of the run or system in ``root``.
+    """Record in the user's home that this user trusts all code that the run or system in ``root`` names.
 
     Raises:
         DataError: The directory's genesis or settings are damaged.
@@ -79,7 +79,10 @@ def require_named_task(genesis: Genesis, root: Path | None, named: str | None) -
 def allow_stored_code(
     root: Path, task: str | None = None, attacks: Sequence[str] = (), *, is_object: bool = False
 ) -> None:
-    """Check that a run or system may continue, and load its rules, which are named as for any chain (CHAIN-33).
+    """Check that the user allows all code that a stored run or system would import, and load its rules (CHAIN-33).
+
+    The user's own directory is always allowed. For any other, the user must name each task and attack that is not
+    part of FLoBC.
 
     Args:
         root: The directory of the run or system.
@@ -96,10 +99,10 @@ def allow_stored_code(
         load_own_rules(genesis.params)
         return
 
-    named = {("--task", task)} | {("--attack", attack) for attack in attacks}
-    unnamed = [option for option in _list_code(root, genesis) if option not in named]
-    if unnamed:
-        raise UsageError(_ask_for(unnamed))
+    named_options = {("--task", task)} | {("--attack", attack) for attack in attacks}
+    unnamed_options = [option for option in _list_code(root, genesis) if option not in named_options]
+    if unnamed_options:
+        raise UsageError(_ask_for(unnamed_options))
 
     require_rules(genesis.params)
     if is_object or not is_shipped(genesis.task):
@@ -125,8 +128,8 @@ def _require_named_states(root: Path) -> None:
     """Check that the user trusts the trainers' states, because a task may load them with pickle, which runs code."""
     folders = (root / "local", *root.glob("nodes/*/local"))
     has_states = any(any(folder.glob("*")) for folder in folders)
-    allowed = os.environ.get(STATES_VARIABLE)
-    if has_states and not (allowed and Path(allowed).resolve() == root.resolve()):
+    allowed_path = os.environ.get(STATES_VARIABLE)
+    if has_states and not (allowed_path and Path(allowed_path).resolve() == root.resolve()):
         raise UsageError(
             f"You did not create {root} at this path, and its trainers' states can run code when they are loaded; if "
             f"you trust their author, set {STATES_VARIABLE}={shlex.quote(str(root))}"

@@ -27,19 +27,20 @@ def read_names(reader: ChainReader) -> dict[bytes, str]:
 
 
 def _read_later_names(reader: ChainReader) -> dict[bytes, str]:
-    if not reader.height:
+    """Return the names of the nodes that came after the genesis, from the newest block's state."""
+    if reader.height == 0:
         return {}
 
     block = reader.require_block(reader.height)
     header = block.header
     is_reconfigured = header.configured_at > 0 or header.next_configuration is not None
-    if not is_reconfigured and reader.genesis.params.admission.mode == "allowlist":
+    if not is_reconfigured and reader.genesis.params.admission.mode == "allowlist":  # then no node can have joined
         return {}
 
     reader.light_client.require_certified(header, block.certificate)
-    stored = reader.state(header.state)
-    if stored is not None:
-        return decode_state(stored, header.state).names
+    encoded_state = reader.state(header.state)
+    if encoded_state is not None:
+        return decode_state(encoded_state, header.state).names
     if not is_reconfigured and _has_no_join(reader):  # this saves a replay
         return {}
     return replay_core(reader, header).names

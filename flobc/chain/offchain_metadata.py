@@ -24,7 +24,7 @@ def find_last_height(path: Path) -> int | None:
     if not is_run_directory(path):
         return None
     if is_system_directory(path):
-        return load_plan(path).rounds or None
+        return load_plan(path).rounds or None  # 0 means that training never ends
     return load_settings(path, load_genesis(path).params).rounds
 
 
@@ -48,27 +48,30 @@ def find_annotations(path: Path) -> Annotations:
     try:
         attackers = name_attackers(settings.attacks, settings.trainers, site_names)
         slowdowns = choose_slowdowns(load_plan(path).slowdowns if is_system else (), settings.trainers, site_names)
-    except UsageError:  # without the file of the sites, their names say nothing, but the chain can still be shown
+    except UsageError:  # the settings name sites whose file is missing; the chain can still be shown
         attackers = {}
         slowdowns = {}
 
-    unusual = attackers.keys() | slowdowns.keys()
+    unusual_indices = attackers.keys() | slowdowns.keys()
+    # Settings name trainers by number, but annotations need their public keys.
     if sites:
-        keys = {index: site.trainer for index, site in enumerate(sites)}
-    elif is_system:  # its keys are secret, but its genesis names the trainers by their numbers
+        keys_by_index = {index: site.trainer for index, site in enumerate(sites)}
+    elif is_system:  # a system's keys do not follow from the seed, but its genesis names the trainers by number
         keys_by_name = {name: key for key, name in genesis.names.items()}
-        names = {index: name_by_number("trainer", index) for index in unusual}
-        keys = {index: keys_by_name[name] for index, name in names.items() if name in keys_by_name}
+        names = {index: name_by_number("trainer", index) for index in unusual_indices}
+        keys_by_index = {index: keys_by_name[name] for index, name in names.items() if name in keys_by_name}
     else:
-        keys = {index: derive_identity(settings.seed, "trainer", index).public_key for index in unusual}
+        keys_by_index = {
+            index: derive_identity(settings.seed, "trainer", index).public_key for index in unusual_indices
+        }
 
-    attacks = {keys[index]: attack for index, attack in attackers.items() if index in keys}
+    attacks = {keys_by_index[index]: attack for index, attack in attackers.items() if index in keys_by_index}
     if not is_system:
         return Annotations(genesis.names, attacks, rounds=find_last_height(path), run=path, sites=sites)
 
     experiment = {
-        genesis.names[keys[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))
-        for index in sorted(unusual & keys.keys())
+        genesis.names[keys_by_index[index]]: _describe_behaviour(attackers.get(index), slowdowns.get(index))
+        for index in sorted(unusual_indices & keys_by_index.keys())
     }
     return Annotations(genesis.names, attacks, rounds=find_last_height(path), sites=sites, experiment=experiment)
 

@@ -26,8 +26,8 @@ def _count_updates(state: ChainState) -> dict[bytes, int]:
 def read_spending(reader: ChainReader) -> dict[bytes, float]:
     """Return each trainer's spent epsilon as its newest update in a block states it.
 
-    Blocks are read from the newest one back, until each trainer of the genesis was found. For the others, the number
-    with which the stored chain begins counts.
+    Blocks are read from the newest one back, until an update of each initial trainer was found. A trainer without an
+    update in the stored blocks keeps the count that it had when these blocks began. Without noise, the result is empty.
 
     Raises:
         VerificationError: The chain begins at a checkpoint that is not proved.
@@ -36,18 +36,18 @@ def read_spending(reader: ChainReader) -> dict[bytes, float]:
     if not privacy.noise:
         return {}
 
-    counts = _count_updates(reader.begin())
-    missing = set(counts)
+    update_counts = _count_updates(reader.begin())
+    unseen_trainers = set(update_counts)
     for height in range(reader.height, reader.first - 1, -1):
         block = reader.block(height)
         headers = () if block is None else block.body.headers
         for header in headers:
-            counts[header.trainer] = max(counts.get(header.trainer, 0), header.updates)
-            missing.discard(header.trainer)
-        if not missing:
+            update_counts[header.trainer] = max(update_counts.get(header.trainer, 0), header.updates)
+            unseen_trainers.discard(header.trainer)
+        if not unseen_trainers:
             break
 
-    return {key: get_epsilon(privacy, updates) or 0.0 for key, updates in counts.items()}
+    return {key: get_epsilon(privacy, updates) or 0.0 for key, updates in update_counts.items()}
 
 
 def describe_spending(spent: Mapping[bytes, float]) -> dict[str, object]:

@@ -56,14 +56,15 @@ def read_recorded(reader: ChainReader) -> Iterator[Recorded]:
         DataError: A block, a state or a part of the log is missing.
         VerificationError: A stored block differs from the log.
     """
-    first = reader.block(reader.first) if reader.height else None
-    if first is not None and reader.state(first.header.state) is not None:
+    oldest_block = reader.block(reader.first) if reader.height else None
+    if oldest_block is not None and reader.state(oldest_block.header.state) is not None:
         yield from _read_served(reader)
     else:
         yield from _read_replayed(reader)
 
 
 def _read_replayed(reader: ChainReader) -> Iterator[Recorded]:
+    """Yield every block with its core state by replaying the log, and compare each with the stored block, if any."""
     state = reader.begin()
     closed_state = encode(state.core)
     for step in fold_log(state, reader.records()):
@@ -80,7 +81,7 @@ def _read_replayed(reader: ChainReader) -> Iterator[Recorded]:
             if stored is not None:
                 require_same(block, stored)
             yield Recorded(block, closed_state)
-        if step.closed is not None:
+        if step.closed is not None:  # a header commits to the state at which its round closed
             closed_state = encode(state.core)
 
     if state.height < reader.height:
@@ -91,6 +92,7 @@ def _read_replayed(reader: ChainReader) -> Iterator[Recorded]:
 
 
 def _read_served(reader: ChainReader) -> Iterator[Recorded]:
+    """Yield every block with its core state from a ledger, which stores both."""
     for height in range(reader.first, reader.height + 1):
         block = reader.block(height)
         if block is None:
@@ -184,26 +186,27 @@ class _Rebuild:
         self._stores = stores
         self._progress = progress
         self._genesis: Genesis = reader.genesis
-        self._light = LightClient(reader.genesis)
+        self._light_client = LightClient(reader.genesis)
 
         self._stored_height = stores.blocks.height
-        self._written = 0
-        self._models: set[bytes] = set()
-        self._moments: set[bytes] = set()
+        self._num_written = 0
+        self._stored_model_digests: set[bytes] = set()
+        self._moment_digests: set[bytes] = set()
 
     def run(self) -> RebuildReport:
         """Copy all blocks, states and models that the stores lack."""
         self._require_same_chain()
-        before = self._begin()
+        first_parent = self._skip_to_source_start()
         self._put_model(self._genesis.initial_model)
 
         best = read_pruned_best(self._source)
         newest = None
         for recorded in read_recorded(self._source):
             self._check(recorded)
-            parent = before if newest is None else newest.block
+            parent = first_parent if newest is None else newest.block
             best = choose_best(best, parent.certified_header, recorded.block.certified_header)
 
+            # Writing lags one block behind, so that the last block can be stored after its model.
             if newest is not None:
                 self._write(newest)
             newest = recorded
@@ -218,40 +221,50 @@ class _Rebuild:
         if best is not None:
             self._put_best(best)
 
-        height = self._light.head.height
+        height = self._light_client.head.height
         return RebuildReport(
             chain=get_chain_id(self._genesis),
             height=height,
-            head=self._light.head_digest,
-            written=self._written,
-            found=height - self._source.first + 1 - self._written,
-            models=len(self._models - self._moments),
+            head=self._light_client.head_digest,
+            written=self._num_written,
+            found=height - self._source.first + 1 - self._num_written,
+            models=len(self._stored_model_digests - self._moment_digests),
         )
 
-    def _begin(self) -> Block:
-        """Let the light client and the store begin where the source does. Return the block before its first one."""
-        start = self._source.begin()
-        before = start.head
-        self._light.learn(start.reconfigurations)
-        if not before.height:
-            return before
+    def _skip_to_source_start(self) -> Block:
+        """Move the light client and the store past the old blocks that the source has deleted, if there are any.
 
-        self._light.jump(before.header, before.certificate)
-        if 0 < self._stored_height < before.height:
+        Returns:
+            The parent of the source's oldest block. This is block 0 if the source has the whole chain.
+
+        Raises:
+            UsageError: Blocks are missing between the store's newest block and the source's oldest one.
+        """
+        start_state = self._source.begin()
+        parent = start_state.head
+        # The reconfigurations tell the light client which validators may certify a header.
+        self._light_client.learn(start_state.reconfigurations)
+        if parent.height == 0:  # the source has the whole chain
+            return parent
+
+        # The headers before the parent are deleted, so the light client accepts it by its certificate alone.
+        self._light_client.jump(parent.header, parent.certificate)
+        if 0 < self._stored_height < parent.height:
             raise UsageError(
-                f"The store ends at block {self._stored_height}, but the source begins at block {before.height + 1}. "
+                f"The store ends at block {self._stored_height}, but the source begins at block {parent.height + 1}. "
                 "Use a source with the blocks between them, or run the same command with --wipe to delete the store."
             )
 
-        self._stores.blocks.begin(before.header)
+        # An empty store must know the header to which its first block will link.
+        self._stores.blocks.begin(parent.header)
         self._stored_height = self._stores.blocks.height
-        return before
+        return parent
 
     def _put_best(self, best: BestModel) -> None:
         """Write the best model, unless the store knows a better one (CHAIN-35)."""
-        known = self._stores.index.get_best()
-        best = choose_best(known, best.block, best.child) or best
-        if best != known:
+        stored_best = self._stores.index.get_best()
+        best = choose_best(stored_best, best.block, best.child) or best
+        if best != stored_best:
             self._stores.index.put_best(best)
 
         if not self._put_model(best.block.header.model):
@@ -262,6 +275,7 @@ class _Rebuild:
             )
 
     def _put_snapshot(self, header: Header) -> None:
+        """Write the newest block's model, which the source must have, and the server optimiser's state if it has it."""
         self._stores.index.put(build_entry(header))
         if not self._put_model(header.model):
             raise DataError(
@@ -270,14 +284,15 @@ class _Rebuild:
                 "command again."
             )
 
-        for digest in list_public_vectors(self._genesis.params, header)[1:]:
-            self._moments.add(digest)
+        _model, *optimizer_state = list_public_vectors(self._genesis.params, header)
+        for digest in optimizer_state:
+            self._moment_digests.add(digest)
             self._put_model(digest)
 
     def _check(self, recorded: Recorded) -> None:
         """Check certificate, body and state of a block (CHAIN-6..CHAIN-8, CHAIN-10)."""
         block = recorded.block
-        self._light.accept(block.header, block.certificate)
+        self._light_client.accept(block.header, block.certificate)
         require_body(block)
 
         try:
@@ -288,6 +303,7 @@ class _Rebuild:
             ) from error
 
     def _write(self, recorded: Recorded) -> None:
+        """Append a block and its state to the store. If the store has this height, check that the blocks are equal."""
         block = recorded.block
         if block.height <= self._stored_height:
             self._require_equal(block)
@@ -298,12 +314,13 @@ class _Rebuild:
         self._stores.states.put(block.header.state, recorded.state)
         if self._stores.blocks.append(block):
             self._stored_height = block.height
-            self._written += 1
+            self._num_written += 1
         else:  # a ledger may have written it in the meantime
             self._stored_height = self._stores.blocks.height
             self._require_equal(block)
 
     def _require_equal(self, block: Block) -> None:
+        """Check that the store has exactly this block of the source at the block's height."""
         try:
             stored_block = self._stores.blocks.get(block.height)
         except DataError as error:
@@ -319,16 +336,17 @@ class _Rebuild:
             )
 
     def _require_same_chain(self) -> None:
-        first = self._stores.blocks.get(self._stores.blocks.first) if self._stored_height else None
-        chain = get_chain_id(self._genesis)
-        if first is not None and first.header.chain != chain:
+        oldest_block = self._stores.blocks.get(self._stores.blocks.first) if self._stored_height else None
+        chain_id = get_chain_id(self._genesis)
+        if oldest_block is not None and oldest_block.header.chain != chain_id:
             raise UsageError(
-                f"The store holds chain {first.header.chain.hex()[:12]}, not {chain.hex()[:12]}; choose another store."
+                f"The store holds chain {oldest_block.header.chain.hex()[:12]}, not {chain_id.hex()[:12]}; choose "
+                "another store."
             )
 
     def _put_model(self, digest: bytes) -> bool:
         """Write a model unless the store has it. Return whether the store has it now."""
-        if digest in self._models:
+        if digest in self._stored_model_digests:
             return True
 
         if not _is_stored(lambda: self._stores.models.get(digest)):
@@ -342,7 +360,7 @@ class _Rebuild:
                 )
             self._stores.models.put(digest, model)
 
-        self._models.add(digest)
+        self._stored_model_digests.add(digest)
         return True
 
 

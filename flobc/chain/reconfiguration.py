@@ -100,7 +100,9 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
     )
 
     validate_plan(state, plan)
-    if len(encode_record(Approve(state.chain, state.validators[0], 0, plan))) > MAX_RECORD_BYTES:
+    # Each approval contains the whole plan. This one is built only to measure its size.
+    sample_approval = Approve(state.chain, state.validators[0], 0, plan)
+    if len(encode_record(sample_approval)) > MAX_RECORD_BYTES:
         raise UsageError("The plan names too many trainers for one record of the log; divide it into several plans.")
     return plan
 
@@ -120,12 +122,12 @@ def _validate_members(state: ChainState, changes: Changes) -> None:
 
 def _find_new_names(state: ChainState, changes: Changes) -> dict[bytes, str]:
     """Return the names of the added nodes that have none yet."""
-    known = get_names(state.genesis, state.core)
-    new = [key for key in (*changes.add_validators, *changes.add_trainers) if key not in known]
-    for key in new:
+    known_names = get_names(state.genesis, state.core)
+    new_keys = [key for key in (*changes.add_validators, *changes.add_trainers) if key not in known_names]
+    for key in new_keys:
         if key not in changes.names:
             raise UsageError(f"The new node {key.hex()} needs a name; add it as NAME=KEY.")
-    return {key: changes.names[key] for key in new}
+    return {key: changes.names[key] for key in new_keys}
 
 
 def name_planned(state: ChainState, plan: Plan) -> dict[bytes, str]:
@@ -145,8 +147,8 @@ def _change_sizes(state: ChainState, changes: Changes, params: ChainParams) -> C
                 "--weight-by examples."
             )
 
-    ended = dict.fromkeys(changes.remove_trainers, 0)
-    return set_sizes(params, {**get_sizes(state.params), **ended, **changes.sizes})
+    ended_sizes = dict.fromkeys(changes.remove_trainers, 0)  # the size 0 ends an agreement
+    return set_sizes(params, {**get_sizes(state.params), **ended_sizes, **changes.sizes})
 
 
 def _change_known_to_differ(state: ChainState, changes: Changes, params: ChainParams) -> ChainParams:
@@ -158,14 +160,14 @@ def _change_known_to_differ(state: ChainState, changes: Changes, params: ChainPa
                 f"{key.hex()} would be no trainer of this chain, so it cannot be known to differ; check the key."
             )
 
-    kept = set(state.params.scoring.known_to_differ).difference(changes.remove_trainers)
-    differing = kept if changes.known_to_differ is None else changes.known_to_differ
-    if differing and not is_trust_by_evidence(params):
+    remaining_keys = set(state.params.scoring.known_to_differ).difference(changes.remove_trainers)
+    differing_keys = remaining_keys if changes.known_to_differ is None else changes.known_to_differ
+    if differing_keys and not is_trust_by_evidence(params):
         raise UsageError(
             "Trainers can be known to differ only with --scoring joint and --trust penalty; choose these, or propose "
             "--known-to-differ none."
         )
-    return set_known_to_differ(params, differing)
+    return set_known_to_differ(params, differing_keys)
 
 
 def _validate_training(genesis: Genesis, training: str) -> None:
@@ -201,17 +203,18 @@ def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators:
         if plan.configuration.training != state.configuration.training:
             _validate_training(state.genesis, plan.configuration.training)
 
-    answers = []
+    acknowledgements = []
     for validator in validators:
-        last = state.core.approvals.get(validator.public_key)
-        # The log may have a newer approval than the last block, so the number is the time instead of a count.
-        number = max(time.time_ns() // 1_000_000, 1 if last is None else last.number + 1)
+        last_approval = state.core.approvals.get(validator.public_key)
+        # An approval needs a greater number than the validator's last one. The log may have a newer approval than
+        # ``state`` knows, so the number is the time in milliseconds instead of a count.
+        number = max(time.time_ns() // 1_000_000, 1 if last_approval is None else last_approval.number + 1)
         approval = sign(Approve(state.chain, validator.public_key, number, plan), validator)
-        answers.append(log.append(b"", encode_record(approval)))
+        acknowledgements.append(log.append(b"", encode_record(approval)))
 
     try:
-        for answer in answers:
-            answer.result(ACKNOWLEDGED_S)
+        for acknowledgement in acknowledgements:
+            acknowledgement.result(ACKNOWLEDGED_S)
     except TimeoutError as error:
         raise TransientError("Kafka did not acknowledge the approval in time; try again.", POLL_S) from error
 
@@ -225,8 +228,8 @@ def describe_progress(state: ChainState, plan: Plan) -> str:
     unconfirmed = list_unconfirmed(state)
     if unconfirmed:
         names = name_planned(state, plan)
-        waited = ", ".join(names.get(key, short_id(key)) for key in unconfirmed)
-        return f"it waits for the new validators {waited} to start and confirm it"
+        awaited_names = ", ".join(names.get(key, short_id(key)) for key in unconfirmed)
+        return f"it waits for the new validators {awaited_names} to start and confirm it"
     return "it waits for the blocks that decide the updates from before it"
 
 
@@ -253,7 +256,7 @@ def wait_for_plan(
         TransientError: The time runs out. The approvals then stay valid.
     """
     deadline_s = time.monotonic() + timeout_s
-    reported = ""
+    reported_progress = ""
     while True:
         state = read_certified_state(genesis, ledger)
         if state.configured_at > plan.configured_at:
@@ -267,8 +270,8 @@ def wait_for_plan(
                 POLL_S,
             )
 
-        if progress != reported:
-            reported = progress
+        if progress != reported_progress:
+            reported_progress = progress
             on_progress(f"Block {state.height}: {progress} ...")
         time.sleep(POLL_S)
 
@@ -276,7 +279,7 @@ def wait_for_plan(
 def approve_validators(
     genesis: Genesis, ledger: LedgerPeer, log: Topic, wanted: Mapping[bytes, str], keys: Iterable[Identity]
 ) -> Plan | None:
-    """Approve that exactly some nodes are the chain's validators.
+    """Build and approve a plan that makes exactly the nodes in ``wanted`` the chain's validators.
 
     Args:
         genesis: The trusted genesis, with which the ledger's answers are checked.
@@ -294,23 +297,28 @@ def approve_validators(
         TransientError: A server does not answer.
     """
     state = read_certified_state(genesis, ledger)
-    own = [key for key in keys if key.public_key in state.validators]
-    present = set(state.validators)
+    available_keys = [key for key in keys if key.public_key in state.validators]
+    current_validators = set(state.validators)
 
-    if wanted.keys() == present:
-        approving = [key for key in own if key.public_key in state.core.approvals]
-        send_approvals(log, state, None, approving)
+    if wanted.keys() == current_validators:
+        keys_with_approval = [key for key in available_keys if key.public_key in state.core.approvals]
+        send_approvals(log, state, None, keys_with_approval)
         return None
 
-    if len(own) < state.quorum:
+    if len(available_keys) < state.quorum:
         raise UsageError(
-            f"Only {len(own)} of the chain's {len(present)} validators have their keys here, but {state.quorum} must "
-            "approve a change; propose it with flobc ops reconfigure, and approve it with the other validators' keys."
+            f"Only {len(available_keys)} of the chain's {len(current_validators)} validators have their keys here, but "
+            f"{state.quorum} must approve a change; propose it with flobc ops reconfigure, and approve it with the "
+            "other validators' keys."
         )
 
-    changes = Changes(add_validators=wanted.keys() - present, remove_validators=present - wanted.keys(), names=wanted)
+    changes = Changes(
+        add_validators=wanted.keys() - current_validators,
+        remove_validators=current_validators - wanted.keys(),
+        names=wanted,
+    )
     plan = build_plan(state, changes, state.params)
-    send_approvals(log, state, plan, own)
+    send_approvals(log, state, plan, available_keys)
     return plan
 
 
@@ -323,14 +331,14 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
 
     old_sizes = get_sizes(state.params)
     new_sizes = get_sizes(plan.configuration.params)
-    resized = [key for key in sorted(old_sizes | new_sizes) if old_sizes.get(key) != new_sizes.get(key)]
+    resized_keys = [key for key in sorted(old_sizes | new_sizes) if old_sizes.get(key) != new_sizes.get(key)]
 
     old_differing = state.params.scoring.known_to_differ
     new_differing = plan.configuration.params.scoring.known_to_differ
 
-    affected = {*plan.admitted, *plan.removed, *resized}
-    affected |= set(state.validators) ^ set(validators)
-    affected |= set(old_differing) ^ set(new_differing)
+    affected_keys = {*plan.admitted, *plan.removed, *resized_keys}
+    affected_keys |= set(state.validators) ^ set(validators)
+    affected_keys |= set(old_differing) ^ set(new_differing)
     names = name_planned(state, plan)
 
     return {
@@ -344,11 +352,11 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
         "changed_params": _list_changes("", old_params, new_params),
         "changed_training": list_training_changes(state.configuration.training, plan.configuration.training),
         "changed_sizes": [
-            f"{key.hex()}: {old_sizes.get(key, 'claimed')} -> {new_sizes.get(key, 'claimed')}" for key in resized
+            f"{key.hex()}: {old_sizes.get(key, 'claimed')} -> {new_sizes.get(key, 'claimed')}" for key in resized_keys
         ],
         "now_known_to_differ": [key.hex() for key in new_differing if key not in old_differing],
         "no_longer_known_to_differ": [key.hex() for key in old_differing if key not in new_differing],
-        "names": {key.hex(): names[key] for key in sorted(affected) if key in names},
+        "names": {key.hex(): names[key] for key in sorted(affected_keys) if key in names},
         "influence": describe_influence(plan.configuration.params, trainers),
     }
 

@@ -164,9 +164,9 @@ def record_machine(root: Path, description: str) -> None:
 
     It is not part of the chain. It helps to repeat a run, because results can differ between versions and processors.
     """
-    known = (read_regular(root / MACHINES, _MAX_TEXT_BYTES) or b"").decode(errors="replace").splitlines()
-    if description not in known:
-        write_atomically(root / MACHINES, [f"{line}\n".encode() for line in (*known, description)])
+    recorded_machines = (read_regular(root / MACHINES, _MAX_TEXT_BYTES) or b"").decode(errors="replace").splitlines()
+    if description not in recorded_machines:
+        write_atomically(root / MACHINES, [f"{line}\n".encode() for line in (*recorded_machines, description)])
 
 
 def load_tests(root: Path) -> dict[int, TestReport]:
@@ -195,7 +195,9 @@ def load_genesis(root: Path) -> Genesis:
 
 
 def read_release(root: Path) -> str | None:
-    """Return the release that wrote a run's or a system's settings.
+    """Check the format of a run's or a system's settings, and return the release of FLoBC that wrote them.
+
+    The result is None if the file cannot be read or names no release.
 
     Raises:
         VersionError: The settings have a later version of the format.
@@ -228,7 +230,7 @@ def load_settings(root: Path, params: ChainParams) -> ResolvedSettings:
         DataError: The file is damaged.
     """
     path = root / MARKER
-    read_release(root)
+    read_release(root)  # refuses a later version of the format
 
     try:
         return settings_from_json(omit_format(json.loads(read_regular(path, _MAX_TEXT_BYTES) or b"")), params)
@@ -335,7 +337,7 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
         log.sync()
         log.close()
         for folder in (*folders, *root.glob("residuals/*")):
-            remove_unfinished(folder)  # these are deleted files, kept so that new files could reuse them
+            remove_unfinished(folder)  # the stores keep deleted files for reuse while they are open
 
 
 def require_usable(genesis: Genesis | None, name: str) -> Genesis:

@@ -130,8 +130,10 @@ def summarize_block(
     metrics = read_header_metrics(genesis, header)
     staleness = [decision.staleness for decision in block.accepted]
     rejected = Counter(map(describe_outcome, block.rejected))
-    votes_ms = [
-        statistics.median_low(vote.elapsed_ms for vote in item.votes) for item in block.body.votes if item.votes
+    median_vote_times_ms = [
+        statistics.median_low(vote.elapsed_ms for vote in update_votes.votes)
+        for update_votes in block.body.votes
+        if update_votes.votes
     ]
 
     return BlockSummary(
@@ -148,7 +150,7 @@ def summarize_block(
         max_staleness=max(staleness, default=0),
         payload_bytes=sum(update.size_bytes for update in block.body.headers),
         log_bytes=log_bytes,
-        decided_s=max(votes_ms) / 1000 if votes_ms else None,
+        decided_s=max(median_vote_times_ms) / 1000 if median_vote_times_ms else None,
         head=compute_header_digest(header).hex(),
         test=dict(test or {}),
     )
@@ -212,12 +214,12 @@ class TrainerTotals:
         """Return a summary for each of these public keys. ``state`` is the state after the last counted block."""
         shares = get_trust_shares(state)
         # If the block decided several updates of a trainer, the one with the most weight stands for them.
-        ordered = sorted(state.head.body.decisions, key=lambda decision: (decision.weight, decision.k))
-        newest = {decision.trainer: decision for decision in ordered}
+        decisions_by_weight = sorted(state.head.body.decisions, key=lambda decision: (decision.weight, decision.k))
+        decision_by_trainer = {decision.trainer: decision for decision in decisions_by_weight}
 
         summaries = []
         for key in keys:
-            decision = newest.get(key)
+            decision = decision_by_trainer.get(key)
             summaries.append(
                 TrainerSummary(
                     key=key,

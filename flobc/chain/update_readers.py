@@ -30,9 +30,9 @@ def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) 
         return "masked, and not scored; but the masks follow from a run's seed, so anyone can remove them"
 
     validator_counts = [len(genesis.validators)]
-    for item in reconfigurations:
-        if item.header.next_configuration is not None:
-            validator_counts.append(len(item.header.next_configuration.validators))
+    for reconfiguration in reconfigurations:
+        if reconfiguration.header.next_configuration is not None:
+            validator_counts.append(len(reconfiguration.header.next_configuration.validators))
 
     collusion = describe_collusion(genesis.params, validator_counts)
     differences = _describe_differences(genesis, min(validator_counts), has_plans=bool(reconfigurations))
@@ -40,9 +40,17 @@ def describe_readers(genesis: Genesis, reconfigurations: Reconfigurations = ()) 
 
 
 def _describe_differences(genesis: Genesis, validators: int, *, has_plans: bool) -> str:
-    """Return which sums can be subtracted from each other, and who can cause them."""
+    """Return in words how the difference of two masked sums could reveal one update, and who can cause such sums.
+
+    Args:
+        genesis: The chain's genesis.
+        validators: The smallest number of validators that the chain has had.
+        has_plans: Whether the chain was ever reconfigured.
+    """
     params = genesis.params
-    if has_plans or params.admission.mode != "allowlist" or params.sync.min_updates < len(genesis.trainers):
+    can_members_change = has_plans or params.admission.mode != "allowlist"
+    can_sum_lack_trainer = params.sync.min_updates < len(genesis.trainers)
+    if can_members_change or can_sum_lack_trainer:
         censor = "Kafka's operator" if get_fault_tolerance(validators) else "Kafka's operator or one validator"
         return f"{censor} may keep an update out, and sums with and without a trainer can reveal its update"
 
@@ -56,6 +64,7 @@ def _describe_differences(genesis: Genesis, validators: int, *, has_plans: bool)
 
 def describe_collusion(params: ChainParams, validators: Iterable[int]) -> str:
     """Return what secure aggregation reveals, with the weakest of these numbers of validators (spec/MASK.md)."""
+    # Two quorums q among n validators have at least 2q - n validators in common.
     colluders = min(2 * get_quorum(count) - count for count in validators)
     minimum = params.sync.min_updates
     invited = ", which the owner of the invitations can create" if params.admission.mode == "invite" else ""

@@ -152,18 +152,18 @@ def build_chain_inventory(
         proven: The paths of further files that the caller has checked.
         is_replayed: Whether the log leads to all blocks.
     """
-    present = set(reader.list_files())
+    present_files = set(reader.list_files())
     blocks = map(get_block_entry, range(reader.first, reader.height + 1))
 
-    parts = {}
-    if LOG in present and is_replayed:
-        parts[LOG] = "its records that led to no block"
-    elif LOG not in present and present and reader.height:
-        parts[LOG] = MISSING
+    unproven_parts = {}
+    if LOG in present_files and is_replayed:
+        unproven_parts[LOG] = "its records that led to no block"
+    elif LOG not in present_files and present_files and reader.height > 0:  # a reader of servers lists no files at all
+        unproven_parts[LOG] = MISSING
     if reader.has_other_bytes():
-        parts[""] = "its bytes outside of the entries"
+        unproven_parts[""] = "its bytes outside of the entries"  # the empty path stands for the zip file itself
 
-    return build_inventory(present, {GENESIS, *blocks, *map(get_model_entry, vectors), *proven}, parts)
+    return build_inventory(present_files, {GENESIS, *blocks, *map(get_model_entry, vectors), *proven}, unproven_parts)
 
 
 def require_complete(report: VerifyReport) -> None:
@@ -248,15 +248,15 @@ def mark_forgotten(report: VerifyReport, gaps: Mapping[int, Gap], state: ChainSt
         gaps: Why each of its models was not recomputed, by height.
         state: The newest state, because a request to forget updates comes after the blocks that used them.
     """
-    forgotten: list[int] = []
+    forgotten_heights: list[int] = []
     for height in report.certificate_only:
         gap = gaps[height]
-        has_forgotten_base = gap.lacks_base and height - 1 in forgotten
-        if has_forgotten_base or any(is_forgotten(state, trainer, base) for trainer, base in gap.updates):
-            forgotten.append(height)
+        has_forgotten_base = gap.lacks_base and height - 1 in forgotten_heights
+        if has_forgotten_base or any(is_forgotten(state, trainer, base_height) for trainer, base_height in gap.updates):
+            forgotten_heights.append(height)
 
-    remaining = tuple(height for height in report.certificate_only if height not in forgotten)
-    return dataclasses.replace(report, certificate_only=remaining, forgotten=tuple(forgotten))
+    remaining = tuple(height for height in report.certificate_only if height not in forgotten_heights)
+    return dataclasses.replace(report, certificate_only=remaining, forgotten=tuple(forgotten_heights))
 
 
 def describe_beginning(reader: ChainReader) -> tuple[str, ...]:
@@ -297,32 +297,32 @@ class Verification:
         self._progress = progress
         self.state = reader.begin()
 
-        self._light = LightClient(reader.genesis)
-        self._light.learn(self.state.reconfigurations)
-        before = self.state.head
-        if before.height:
-            self._light.jump(before.header, before.certificate)
+        self._light_client = LightClient(reader.genesis)
+        self._light_client.learn(self.state.reconfigurations)
+        start_block = self.state.head
+        if start_block.height > 0:  # older blocks were deleted, so this one is accepted by its certificate alone
+            self._light_client.jump(start_block.header, start_block.certificate)
 
         self._base_height = 0  # only the models above it are recomputed
-        self._replay = self._begin_replay(base) if full else None
+        self._replay = self._build_model_replay(base) if full else None
 
         # What the next block is checked with.
-        self._parent = before.header
+        self._parent = start_block.header
         self._params = self.state.params
         self._parent_vectors: tuple[bytes, ...] = ()
-        self._last_read: Block | None = None
-        self._recovered: set[int] = set()
-        self._named_ahead: set[tuple[int, bytes]] = set()  # heights and header digests; see ``_note_rejected``
+        self._last_read_block: Block | None = None
+        self._recovered_heights: set[int] = set()
+        self._headers_named_early: set[tuple[int, bytes]] = set()  # heights and header digests; see ``_note_rejected``
 
         # What the report will say.
         self.headers: set[bytes] = set()
         self.missing = ""
         self.gaps: dict[int, Gap] = {}
-        self._rejected = 0
+        self._num_rejected = 0
         self._recomputed: list[int] = []
         self._certificate_only: list[int] = []
-        self._unlogged: list[int] = []
-        self._unstored: list[int] = []
+        self._unlogged_heights: list[int] = []
+        self._unstored_heights: list[int] = []
         self._log_lost: list[int] = []
         self._stored_vectors: set[bytes] = set()
 
@@ -331,7 +331,7 @@ class Verification:
         """The model and the moments of the newest block by digest, if they were recomputed."""
         return {} if self._replay is None else self._replay.vectors
 
-    def _begin_replay(self, base: Mapping[bytes, Vector] | None) -> ModelReplay:
+    def _build_model_replay(self, base: Mapping[bytes, Vector] | None) -> ModelReplay:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
         from flobc.chain.model_replay import ModelReplay  # noqa: PLC0415 - loads numpy and all rules
 
@@ -356,58 +356,60 @@ class Verification:
         if self.state.height < self._reader.height:
             self._check_unlogged()
 
-        head = self.state.head.header if self._unstored else self._light.head
+        # The light client has seen only stored blocks. If the newest ones are missing, the log gives the head.
+        head = self.state.head.header if self._unstored_heights else self._light_client.head
         return VerifyReport(
             chain=self.state.chain,
             height=head.height,
             head=compute_header_digest(head),
             first=self._reader.first,
-            blocks_checked=self._light.head.height - self._reader.first + 1,
+            blocks_checked=self._light_client.head.height - self._reader.first + 1,
             recomputed=tuple(self._recomputed),
             certificate_only=tuple(self._certificate_only),
-            unlogged=tuple(self._unlogged),
-            rejected_records=self._rejected,
+            unlogged=tuple(self._unlogged_heights),
+            rejected_records=self._num_rejected,
             warnings=tuple(self._build_warnings()),
             epsilon=self._compute_epsilon(),
             has_log=self._reader.has_log,
             log_lost=tuple(self._log_lost),
-            reconfigurations=tuple(item.header.height for item in self._light.reconfigurations),
-            readers=describe_readers(self._reader.genesis, self._light.reconfigurations),
+            reconfigurations=tuple(item.header.height for item in self._light_client.reconfigurations),
+            readers=describe_readers(self._reader.genesis, self._light_client.reconfigurations),
         )
 
     def build_inventory(self, proven: Iterable[str]) -> Inventory:
         """Return the reader's files after ``run``. The caller has checked the files ``proven``."""
         payloads = () if self._replay is None else map(get_payload_entry, self._replay.proven_updates)
         return build_chain_inventory(
-            self._reader, self._stored_vectors, (*proven, *payloads), is_replayed=not self._unlogged
+            self._reader, self._stored_vectors, (*proven, *payloads), is_replayed=not self._unlogged_heights
         )
 
     def _compute_epsilon(self) -> float | None:
         """Return the greatest epsilon that a trainer has spent, by the log and by all stored blocks."""
         logged = compute_spending(self.state)
-        stored = read_spending(self._reader) if self._unlogged else {}
+        stored = read_spending(self._reader) if self._unlogged_heights else {}
         return max((*logged.values(), *stored.values()), default=None)
 
     def _require_chain_id(self) -> None:
         """Check that the genesis belongs to this chain: block 1 or the log must name its digest (CHAIN-1)."""
         try:
-            first = self._reader.block(self._reader.first)
-            logged = self._find_logged_chain()
+            oldest_block = self._reader.block(self._reader.first)
+            logged_chain_id = self._find_logged_chain()
         except DataError:
-            return  # reported later, with the height
+            return  # the later checks report this damage, together with its height
 
-        named = []
-        if first is not None:
-            named.append(first.header.chain)
-        if logged is not None:
-            named.append(logged)
+        named_chain_ids = []
+        if oldest_block is not None:
+            named_chain_ids.append(oldest_block.header.chain)
+        if logged_chain_id is not None:
+            named_chain_ids.append(logged_chain_id)
 
-        chain = self.state.chain
-        if named and chain not in named:
+        chain_id = self.state.chain
+        if named_chain_ids and chain_id not in named_chain_ids:
             raise VerificationError(
                 0,
                 "CHAIN-1",
-                f"the genesis belongs to chain {chain.hex()[:12]}, but blocks and log belong to {named[0].hex()[:12]}",
+                f"the genesis belongs to chain {chain_id.hex()[:12]}, but blocks and log belong to "
+                f"{named_chain_ids[0].hex()[:12]}",
             )
 
     def _find_logged_chain(self) -> bytes | None:
@@ -423,7 +425,7 @@ class Verification:
         for step in fold_log(self.state, self._read_records()):
             self.state = step.after
             if step.broken is not None:
-                self._rejected += 1
+                self._num_rejected += 1
                 self._note_rejected(step.record)
                 continue
             if step.is_recovery:
@@ -432,10 +434,10 @@ class Verification:
                 self._check_committed(step.committed)
 
         # The log may end after a round has closed, but before its block is certified.
-        closed = self.state.closed
-        stored = None if closed is None else self._read_stored(closed.height)
-        if closed is not None and stored is not None:
-            require_template(closed, stored)
+        closed_round = self.state.closed
+        stored_block = None if closed_round is None else self._read_stored(closed_round.height)
+        if closed_round is not None and stored_block is not None:
+            require_template(closed_round, stored_block)
 
     def _read_records(self) -> Iterator[bytes]:
         try:
@@ -444,25 +446,28 @@ class Verification:
             raise VerificationError(self.state.height + 1, "CHAIN-11", str(error)) from error
 
     def _note_rejected(self, data: bytes) -> None:
-        """Remember a rejected Ready or Seal record for a height that the log has not reached yet.
+        """Remember what a rejected record says about later blocks, for the checks of those blocks.
 
-        An unchanged log cannot contain such a record, because a header's digest covers the log up to the end of its
-        round. If a certified block has the header that the record names, an earlier part of the log was changed.
+        A Ready or Seal record names a header, whose digest covers the log up to the end of its round. So an unchanged
+        log has no such record for a height that it has not reached. If a certified block turns out to have the named
+        header, an earlier part of the log was changed.
+
+        A RecoveryPiece shows that its height was recovered after a log was lost.
         """
         reached = self.state.height if self.state.closed is None else self.state.height + 1
         record = read_record(data)
         if isinstance(record, Ready | Seal) and record.height > reached:
-            self._named_ahead.add((record.height, record.header))
+            self._headers_named_early.add((record.height, record.header))
         elif isinstance(record, RecoveryPiece):
-            self._recovered.add(record.height)
+            self._recovered_heights.add(record.height)
 
     def _check_lost_log(self) -> None:
         """Check the stored blocks before the round from which the log continues (CHAIN-21)."""
-        last = self.state.height
-        self._recovered.add(last + 1)
-        self._named_ahead.clear()
+        last_lost_height = self.state.height
+        self._recovered_heights.add(last_lost_height + 1)
+        self._headers_named_early.clear()
 
-        for height in range(self._parent.height + 1, last + 1):
+        for height in range(self._parent.height + 1, last_lost_height + 1):
             block = self._read_stored(height)
             if block is None and self._reader.is_excerpt:
                 return
@@ -475,36 +480,39 @@ class Verification:
         """Return a stored block after the checks that need no log. Return None above the newest block's height."""
         if height > self._reader.height:
             return None
-        if self._last_read is not None and self._last_read.height == height:
-            return self._last_read
+        if self._last_read_block is not None and self._last_read_block.height == height:
+            return self._last_read_block
 
         with damage_breaks(height, "CHAIN-8"):
             block = self._reader.block(height)
         if block is None:
             raise VerificationError(height, "CHAIN-8", "the block is missing, although later blocks are stored")
 
-        self._light.accept(block.header, block.certificate)
+        self._light_client.accept(block.header, block.certificate)
         require_body(block)
-        self._last_read = block
+        self._last_read_block = block
         return block
 
     def _check_committed(self, block: Block) -> None:
-        """Check a block that the log certifies. Blocks after the end of an excerpt are not part of it."""
+        """Check that a block which the log certifies equals the stored block, and then check its model.
+
+        An excerpt's log may certify blocks after its newest stored one. Those are ignored.
+        """
         if self._reader.is_excerpt and block.height > self._reader.height:
             return
 
         if self._is_stored(block):
-            self._light.follow(block.header, block.certificate)
+            self._light_client.follow(block.header, block.certificate)
         else:
-            stored = self._read_stored(block.height)
-            if stored is None:
-                self._unstored.append(block.height)
-            elif block.height in self._recovered:  # the lost log may have had the seals of another quorum
-                require_same(dataclasses.replace(block, certificate=stored.certificate), stored)
+            stored_block = self._read_stored(block.height)
+            if stored_block is None:
+                self._unstored_heights.append(block.height)
+            elif block.height in self._recovered_heights:  # the lost log may have had the seals of another quorum
+                require_same(dataclasses.replace(block, certificate=stored_block.certificate), stored_block)
             else:
-                require_same(block, stored)
+                require_same(block, stored_block)
 
-        self._named_ahead.clear()
+        self._headers_named_early.clear()
         self._check_model(block)
 
     def _is_stored(self, block: Block) -> bool:
@@ -515,21 +523,21 @@ class Verification:
 
     def _check_unlogged(self) -> None:
         """Check the certificates and models of stored blocks that the log does not reach."""
-        first = self.state.height + 1
-        for height in range(first, self._reader.height + 1):
+        first_unlogged = self.state.height + 1
+        for height in range(first_unlogged, self._reader.height + 1):
             block = self._read_stored(height)
             if block is None:
                 continue
 
-            if (height, compute_header_digest(block.header)) in self._named_ahead:
+            if (height, compute_header_digest(block.header)) in self._headers_named_early:
                 raise VerificationError(
-                    first,
+                    first_unlogged,
                     "CHAIN-10",
                     "a record of the log was changed, added or removed: the log contains validators' records about "
-                    f"block {height}, but it does not certify block {first}",
+                    f"block {height}, but it does not certify block {first_unlogged}",
                 )
 
-            self._unlogged.append(height)
+            self._unlogged_heights.append(height)
             self._check_model(block)
 
     def _check_model(self, block: Block) -> None:
@@ -553,15 +561,15 @@ class Verification:
 
     def _recompute_model(self, replay: ModelReplay, block: Block) -> None:
         """Recompute a block's model, or note what is missing for that."""
-        missing = replay.advance(block)
-        if missing is None:
+        missing_data = replay.advance(block)
+        if missing_data is None:
             self._recomputed.append(block.height)
             return
 
         self._certificate_only.append(block.height)
-        self.missing = self.missing or missing
-        used = tuple((header.trainer, header.base_height) for _, header in get_used(block.body))
-        self.gaps[block.height] = Gap(replay.lacks_base, used)
+        self.missing = self.missing or missing_data
+        used_updates = tuple((header.trainer, header.base_height) for _, header in get_used(block.body))
+        self.gaps[block.height] = Gap(replay.lacks_base, used_updates)
 
     def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
         """Check the digests of a block's stored vectors, except those that were just checked for its parent."""
@@ -578,10 +586,10 @@ class Verification:
 
     def _build_warnings(self) -> list[str]:
         warnings = []
-        if self._unstored:
+        if self._unstored_heights:
             warnings.append(
-                f"The log certifies {describe_span(self._unstored)}, but the block files are missing. A crash can "
-                "cause this; continue the run to write them."
+                f"The log certifies {describe_span(self._unstored_heights)}, but the block files are missing. A crash "
+                "can cause this; continue the run to write them."
             )
 
         if self._reader.torn_bytes:

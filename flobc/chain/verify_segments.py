@@ -75,24 +75,24 @@ def verify_segments(
         DataError: A segment cannot be read at all.
         TransientError: A server does not answer.
     """
-    ordered = sorted(segments, key=lambda segment: (segment.first, segment.height))
-    total = max(segment.height for segment in ordered)
+    sorted_segments = sorted(segments, key=lambda segment: (segment.first, segment.height))
+    newest_height = max(segment.height for segment in sorted_segments)
 
     def report_progress(done: int, _segment_total: int) -> None:
         if progress is not None:
-            progress(done, total)
+            progress(done, newest_height)
 
     joined = _JoinedSegments(full=full, progress=report_progress, check=check, head=head)
-    with ExitStack() as older:
-        for segment in ordered:
-            with ExitStack() as opened:
-                reader = opened.enter_context(closing(segment.open()))
+    with ExitStack() as older_readers:
+        for segment in sorted_segments:
+            with ExitStack() as new_reader:
+                reader = new_reader.enter_context(closing(segment.open()))
                 # The next segment is compared with the one that reaches highest, so that one must stay open.
                 if joined.take(reader):
-                    older.close()
-                older.enter_context(opened.pop_all())
+                    older_readers.close()
+                older_readers.enter_context(new_reader.pop_all())
 
-        return joined.build_report([name for segment in ordered for name in segment.others])
+        return joined.build_report([name for segment in sorted_segments for name in segment.others])
 
 
 class _JoinedSegments:
@@ -106,20 +106,20 @@ class _JoinedSegments:
     ) -> None:
         self._full = full
         self._progress = progress
-        self._check = check
-        self._head = head
+        self._check_segment = check
+        self._expected_head = head
 
         # The segment that reaches the greatest height, and what it ends with.
-        self._newest: ChainReader | None = None
-        self._newest_report: VerifyReport | None = None
-        self._reach = 0
+        self._top_reader: ChainReader | None = None
+        self._top_report: VerifyReport | None = None
+        self._top_height = 0
         self._state: ChainState | None = None
         self._vectors: dict[bytes, Vector] = {}
 
         # The sum of all segments.
-        self._first = 0
-        self._blocks = 0
-        self._rejected = 0
+        self._first_height = 0
+        self._num_blocks = 0
+        self._num_rejected = 0
         self._headers: set[bytes] = set()
         self._files = Inventory()
         self._warnings: list[str] = []
@@ -128,7 +128,7 @@ class _JoinedSegments:
         self._recomputed: set[int] = set()
         self._certificate_only: set[int] = set()
         self._gaps: dict[int, Gap] = {}
-        self._missing = ""
+        self._missing_data = ""
 
         # Which blocks no log covers.
         self._has_log = True
@@ -138,109 +138,113 @@ class _JoinedSegments:
 
     def take(self, reader: ChainReader) -> bool:
         """Verify the next segment and its boundary. Return whether it reaches above all others."""
-        if self._newest is None:
+        if self._top_reader is None:
             self._begin(reader)
         else:
-            self._check_boundary(self._newest, reader)
+            self._check_boundary(self._top_reader, reader)
 
-        base = self._vectors if reader.first == self._reach else None
-        verification = Verification(reader, full=self._full, progress=self._progress, base=base)
+        # If this segment begins with the last verified block, recomputing continues from that block's model.
+        base_vectors = self._vectors if reader.first == self._top_height else None
+        verification = Verification(reader, full=self._full, progress=self._progress, base=base_vectors)
         report = verification.run()
 
         self._add(report)
-        self._files = self._files.join(verification.build_inventory(self._check(reader)), reader.name)
-        self._headers |= verification.headers & {self._head}
-        self._missing = self._missing or verification.missing
+        self._files = self._files.join(verification.build_inventory(self._check_segment(reader)), reader.name)
+        self._headers |= verification.headers & {self._expected_head}  # only the expected head is looked up later
+        self._missing_data = self._missing_data or verification.missing
         self._gaps |= verification.gaps
 
-        reach = min(report.height, reader.height)
-        if self._newest_report is not None and reach <= self._reach:
+        segment_height = min(report.height, reader.height)
+        if self._top_report is not None and segment_height <= self._top_height:
             return False
 
-        overlap = max(0, self._reach - report.first + 1)
-        self._blocks += report.blocks_checked - overlap
-        self._newest = reader
-        self._newest_report = report
-        self._reach = reach
+        num_shared_blocks = max(0, self._top_height - report.first + 1)
+        self._num_blocks += report.blocks_checked - num_shared_blocks
+        self._top_reader = reader
+        self._top_report = report
+        self._top_height = segment_height
         self._state = verification.state
         self._vectors = verification.vectors
         return True
 
     def _begin(self, reader: ChainReader) -> None:
-        self._first = reader.first
+        self._first_height = reader.first
         is_lost = reader.lost == range(1, reader.first)  # an unsigned manifest could name fewer blocks
         self._warnings += _describe_lost(reader) if is_lost else describe_beginning(reader)
 
-    def _check_boundary(self, before: ChainReader, reader: ChainReader) -> None:
-        """Check that ``reader`` belongs to the same chain as ``before`` and continues it."""
-        chain = before.begin().chain
-        actual = reader.begin().chain
-        if actual != chain:
+    def _check_boundary(self, previous: ChainReader, reader: ChainReader) -> None:
+        """Check that ``reader`` belongs to the same chain as ``previous`` and continues it."""
+        chain_id = previous.begin().chain
+        next_chain_id = reader.begin().chain
+        if next_chain_id != chain_id:
             raise VerificationError(
                 0,
                 "CHAIN-1",
-                f"{reader.name} belongs to chain {actual.hex()[:12]}, but {before.name} to {chain.hex()[:12]}",
+                f"{reader.name} belongs to chain {next_chain_id.hex()[:12]}, but {previous.name} to "
+                f"{chain_id.hex()[:12]}",
             )
 
-        top = self._reach
-        if reader.first > top + 1:
-            missing = range(top + 1, reader.first)
-            if reader.lost != missing or self._head is not None:  # a head proves nothing across a gap
-                verb = "is" if len(missing) == 1 else "are"
+        top_height = self._top_height
+        if reader.first > top_height + 1:
+            missing_heights = range(top_height + 1, reader.first)
+            # A gap is accepted only if the archive declares exactly these blocks as lost. It is never accepted with an
+            # expected head, because that header proves nothing about the blocks on the other side of a gap.
+            if reader.lost != missing_heights or self._expected_head is not None:
+                verb = "is" if len(missing_heights) == 1 else "are"
                 raise VerificationError(
-                    missing[0],
+                    missing_heights[0],
                     "CHAIN-8",
-                    f"{describe_span(missing)} {verb} missing between {before.name} and {reader.name}; add the "
-                    "missing part of the archive",
+                    f"{describe_span(missing_heights)} {verb} missing between {previous.name} and {reader.name}; add "
+                    "the missing part of the archive",
                 )
             self._warnings += _describe_lost(reader)
             return
 
-        height = min(top, reader.height)
-        if get_header_digest(before, height) != get_header_digest(reader, height):
+        height = min(top_height, reader.height)
+        if get_header_digest(previous, height) != get_header_digest(reader, height):
             raise VerificationError(
-                height, "CHAIN-8", f"{reader.name} and {before.name} have different blocks at height {height}"
+                height, "CHAIN-8", f"{reader.name} and {previous.name} have different blocks at height {height}"
             )
 
     def _add(self, report: VerifyReport) -> None:
         """Merge a segment's report. A block counts as logged if the log of any segment covers it."""
-        logged = report.unlogged[0] - 1 if report.unlogged else report.height
-        self._unlogged = {height for height in self._unlogged if not report.first <= height <= logged}
+        last_logged_height = report.unlogged[0] - 1 if report.unlogged else report.height
+        self._unlogged = {height for height in self._unlogged if not report.first <= height <= last_logged_height}
         self._unlogged.update(height for height in report.unlogged if height > self._logged_up_to)
         self._log_lost.update(height for height in report.log_lost if height > self._logged_up_to)
-        self._logged_up_to = max(self._logged_up_to, logged)
+        self._logged_up_to = max(self._logged_up_to, last_logged_height)
 
         self._recomputed.update(report.recomputed)
         self._certificate_only.update(report.certificate_only)
         self._has_log &= report.has_log
-        self._rejected += report.rejected_records
+        self._num_rejected += report.rejected_records
         self._warnings += report.warnings
 
     def build_report(self, others: Iterable[str]) -> VerifyReport:
-        """Return one report about all segments and the ``others`` beside them.
+        """Return one report about all segments. ``others`` are the paths of unchecked files beside them.
 
         Raises:
             VerificationError: No segment has the expected head.
         """
-        require_head(self._headers, self._head)
-        assert self._newest_report is not None
+        require_head(self._headers, self._expected_head)
+        assert self._top_report is not None
 
         report = dataclasses.replace(
-            self._newest_report,
+            self._top_report,
             files=build_inventory(others, ()).join(self._files),
-            first=self._first,
-            blocks_checked=self._blocks,
+            first=self._first_height,
+            blocks_checked=self._num_blocks,
             recomputed=tuple(sorted(self._recomputed)),
             certificate_only=tuple(sorted(self._certificate_only - self._recomputed)),
             unlogged=tuple(sorted(self._unlogged)),
-            rejected_records=self._rejected,
+            rejected_records=self._num_rejected,
             has_log=self._has_log,
             log_lost=tuple(sorted(self._log_lost)),
         )
 
         if self._state is not None:
             report = mark_forgotten(report, self._gaps, self._state)
-        return dataclasses.replace(report, warnings=(*self._warnings, *describe_skipped(report, self._missing)))
+        return dataclasses.replace(report, warnings=(*self._warnings, *describe_skipped(report, self._missing_data)))
 
 
 def get_header_digest(reader: ChainReader, height: int) -> bytes:

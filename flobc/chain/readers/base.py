@@ -182,7 +182,7 @@ class ChainReader(ABC):
         Raises:
             VerificationError: A reconfiguration is not certified.
         """
-        block = self.block(self.height) if self.height else None
+        block = self.block(self.height) if self.height > 0 else None
         if block is None or not (block.header.configured_at or block.header.next_configuration):
             return get_first_configuration(self.genesis)
 

@@ -28,13 +28,13 @@ def attach_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: 
         UsageError: A file does not belong to this chain or key.
     """
     key = None if key_file is None else load_key_file(key_file)
-    chain = get_chain_id(reader.genesis)
+    chain_id = get_chain_id(reader.genesis)
 
     if secrets is not None and not secrets.is_dir():
         if key is None:
             raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
         reader.keys = ()
-        reader.secrets = load_grant(secrets, chain, key)
+        reader.secrets = load_grant(secrets, chain_id, key)
         return reader
 
     if key is not None and not _was_validator(reader, key.public_key):
@@ -44,11 +44,12 @@ def attach_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: 
     if key is not None:
         reader.keys = (key,)
     if secrets is not None:
-        reader.secrets = StoredSecrets([secrets], chain)
+        reader.secrets = StoredSecrets([secrets], chain_id)
     return reader
 
 
 def _was_validator(reader: ChainReader, key: bytes) -> bool:
+    """Return whether a public key has belonged to a validator at any time in the chain's life."""
     if key in reader.genesis.validators or key in reader.find_configuration().validators:
         return True
     return key in reader.light_client.list_validators()  # the client now knows every reconfiguration

@@ -59,7 +59,8 @@ class DirectoryReader(ChainReader):
         log = root / "log"
         self._log_bytes = log.stat().st_size if log.exists() else 0
         self._payloads = FilePayloads(root / "payloads")
-        self._models = FileModels(root / ("initial" if is_genesis_only else "models"), 4 * self.genesis.model.size)
+        model_bytes = 4 * self.genesis.model.size  # float32
+        self._models = FileModels(root / ("initial" if is_genesis_only else "models"), model_bytes)
 
         self.keys = keys
         if not keys:

@@ -113,7 +113,7 @@ class ExportReader(ChainReader):
         self._file = None if open_file is None else open_file()
         with self._reporting_damage():
             self._zip = zipfile.ZipFile(self._file or path)
-        self._names = self._index()
+        self._names = self._list_entry_names()
 
         manifest = self._read_json(MANIFEST)
         if not isinstance(manifest, dict) or manifest.get("format") != FORMAT:
@@ -135,7 +135,8 @@ class ExportReader(ChainReader):
                 f"block is {self.height}; export the chain again."
             )
 
-    def _index(self) -> frozenset[str]:
+    def _list_entry_names(self) -> frozenset[str]:
+        """Return the names of the zip file's entries, after checking that none is repeated or compressed."""
         entries = self._zip.infolist()
         names = frozenset(entry.filename for entry in entries)
         if len(names) < len(entries):
@@ -171,14 +172,19 @@ class ExportReader(ChainReader):
         except RemoteProtocolError as error:
             raise DataError(f"The genesis in {self.name} is damaged ({error}); export the chain again.") from error
 
-    def _read_lost(self, given: Any) -> range:
-        if given is None:
+    def _read_lost(self, first_and_last: Any) -> range:
+        if first_and_last is None:
             return range(0)
-        if not isinstance(given, list) or len(given) != 2 or not all(isinstance(item, int) for item in given):
+        if (
+            not isinstance(first_and_last, list)
+            or len(first_and_last) != 2
+            or not all(isinstance(item, int) for item in first_and_last)
+        ):
             raise DataError(f"The manifest in {self.name} is damaged: lost is not a pair of heights; get another copy.")
-        return range(given[0], given[1] + 1)
+        return range(first_and_last[0], first_and_last[1] + 1)
 
     def _read_secrets(self) -> dict[bytes, bytes]:
+        """Return the secrets of encrypted updates by update id. The result is empty if the export has none."""
         with self._reporting_damage(SECRETS):
             content = self._read_json(SECRETS) or {}
             if not isinstance(content, dict) or not all(isinstance(item, str) for item in content.values()):
@@ -271,7 +277,10 @@ class ExportReader(ChainReader):
         return self._names
 
     def has_other_bytes(self) -> bool:
-        """Return whether the file has bytes before, between or after its entries that FLoBC would not have written."""
+        """Return whether the file has bytes before, between or after its entries that FLoBC would not have written.
+
+        This computes where each entry should begin, and how large the zip file should be with its index.
+        """
         offset = 0
         index_bytes = _END_BYTES
         for entry in self._zip.infolist():
@@ -280,9 +289,11 @@ class ExportReader(ChainReader):
             name_bytes = len(entry.filename.encode())
             offset += _LOCAL_HEADER_BYTES + name_bytes + entry.file_size
 
-            # The index has a field of 4 bytes and these numbers of 8 bytes, if any is too large for its usual place.
-            large = sum(each > _ZIP64_LIMIT for each in (entry.header_offset, entry.file_size, entry.compress_size))
-            index_bytes += _INDEX_HEADER_BYTES + name_bytes + (4 + 8 * large if large else 0)
+            # Numbers above the limit move to a Zip64 field in the index: a header of 4 bytes, and 8 bytes per number.
+            num_large = sum(
+                number > _ZIP64_LIMIT for number in (entry.header_offset, entry.file_size, entry.compress_size)
+            )
+            index_bytes += _INDEX_HEADER_BYTES + name_bytes + (4 + 8 * num_large if num_large else 0)
 
         if offset > _ZIP64_LIMIT or len(self._names) >= 2**16:
             index_bytes += _ZIP64_END_BYTES

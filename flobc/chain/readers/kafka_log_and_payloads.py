@@ -65,12 +65,12 @@ class TopicPayloads:
             self._ends = dict(self._topic.ends())
             self._find_headers(self._topic)
 
-        places = self._places.get(update)
-        if places is None:
+        header_offsets = self._places.get(update)
+        if header_offsets is None:
             return None
 
-        payload = _assemble(update, self._read_batches(places))
-        return payload or _assemble(update, self._read_from(self._topic, places))
+        payload = _assemble(update, self._read_batches(header_offsets))
+        return payload or _assemble(update, self._read_from(self._topic, header_offsets))
 
     def close(self) -> None:
         """Close the connection."""
@@ -97,14 +97,15 @@ class TopicPayloads:
         return self._read_until_ends(topic, positions)
 
     def _read_until_ends(self, topic: ReadableTopic, positions: dict[int, int]) -> Iterator[Entry]:
-        missing = {number for number, end in self._ends.items() if positions[number] < end}
-        while missing:
+        """Yield the records from ``positions`` to the end of each partition, and cache each partition's last batch."""
+        unfinished_partitions = {partition for partition, end in self._ends.items() if positions[partition] < end}
+        while unfinished_partitions:
             batches: dict[int, list[Entry]] = {}
-            for entry in _read(topic, f"{len(missing)} partitions"):
+            for entry in _read(topic, f"{len(unfinished_partitions)} partitions"):
                 if entry.offset < self._ends[entry.partition]:
                     batches.setdefault(entry.partition, []).append(entry)
                 if entry.offset + 1 >= self._ends[entry.partition]:
-                    missing.discard(entry.partition)
+                    unfinished_partitions.discard(entry.partition)
 
             self._batches |= batches
             for batch in batches.values():
@@ -112,6 +113,7 @@ class TopicPayloads:
 
 
 def _assemble(update: bytes, entries: Iterable[Entry]) -> Payload | None:
+    """Return an update's payload from its header and chunks among these records, or None if it is incomplete."""
     assembler = Assembler(lambda header: compute_update_id(header) == update)
     for entry in entries:
         record = read_record(entry.value)
@@ -123,6 +125,7 @@ def _assemble(update: bytes, entries: Iterable[Entry]) -> Payload | None:
 
 
 def _read(topic: ReadableTopic, where: str) -> list[Entry]:
+    """Return the next batch of records, and wait for it as long as Kafka sends data. ``where`` is for the error."""
     while not (entries := topic.read(READ_S)):
         if not topic.is_receiving:
             raise TransientError(

@@ -69,12 +69,12 @@ class LedgerReader(ChainReader):
         self._addresses = tuple(addresses)
         self._tls = tls
         self._ledger = ledger or LedgerClient(addresses, tls)
-        self._pages = pages or self._ledger
+        self._page_client = pages or self._ledger
 
         try:
             if genesis is None and isinstance(self._ledger, LedgerClient):
                 genesis = self._ledger.get_genesis()
-            super().__init__(name, require_usable(genesis, name), 0)
+            super().__init__(name, require_usable(genesis, name), height=0)
             if pages is None:
                 self.height = self.read_height()
                 self.checkpoint = self._ledger.get_checkpoint()
@@ -83,8 +83,8 @@ class LedgerReader(ChainReader):
             raise
 
         self._threads = ThreadPoolExecutor(BLOCKS_AHEAD, "flobc-blocks")
-        self._ahead: dict[int, Future[Block | None]] = {}
-        self._last = 0
+        self._prefetched_blocks: dict[int, Future[Block | None]] = {}
+        self._last_read_height = 0
 
     def block(self, height: int) -> Block | None:
         """Return the recorded block at this height, or None.
@@ -104,16 +104,16 @@ class LedgerReader(ChainReader):
 
     def _read_ahead(self, height: int) -> Block | None:
         """Fetch a block. If blocks are read in order, also request the next ones."""
-        is_next = height == self._last + 1
-        self._last = height
+        is_next = height == self._last_read_height + 1
+        self._last_read_height = height
         if not is_next:
             return self._ledger.get_block(height)
 
-        for ahead in range(height, min(height + BLOCKS_AHEAD, self.height + 1)):
-            if ahead not in self._ahead:
-                self._ahead[ahead] = self._threads.submit(self._ledger.get_block, ahead)
+        for next_height in range(height, min(height + BLOCKS_AHEAD, self.height + 1)):
+            if next_height not in self._prefetched_blocks:
+                self._prefetched_blocks[next_height] = self._threads.submit(self._ledger.get_block, next_height)
 
-        request = self._ahead.pop(height, None)
+        request = self._prefetched_blocks.pop(height, None)
         return self._ledger.get_block(height) if request is None else request.result()
 
     def model(self, digest: bytes) -> Vector | None:
@@ -136,7 +136,7 @@ class LedgerReader(ChainReader):
 
     def find_reconfiguration(self, height: int) -> CertifiedHeader | None:
         """Fetch the unchecked reconfiguration at this height, or None."""
-        return find_reconfiguration(self._pages, height)
+        return find_reconfiguration(self._page_client, height)
 
     def read_height(self) -> int:
         """Ask for the current height."""
@@ -144,13 +144,13 @@ class LedgerReader(ChainReader):
         return 0 if head is None else head.height
 
     def read_first(self) -> int:
-        """Ask for the height of the oldest stored block."""
+        """Ask the ledger for the height of its oldest block. If its checkpoint is invalid, distrust it and raise."""
         checkpoint = self._ledger.get_checkpoint()
         if checkpoint is None:
             return 1
 
         try:
-            resume(self.genesis, checkpoint)
+            resume(self.genesis, checkpoint)  # only to check the checkpoint
         except VerificationError:
             self._ledger.distrust()
             raise
@@ -158,7 +158,7 @@ class LedgerReader(ChainReader):
 
     def read_block(self, height: int) -> Block | None:
         """Fetch one block, or return None if it is not stored."""
-        return self._pages.get_block(height)
+        return self._page_client.get_block(height)
 
     def read_headers(self, height: int, limit: int) -> list[Block]:
         """Fetch up to ``limit`` blocks without their bodies."""
@@ -182,29 +182,29 @@ class LedgerReader(ChainReader):
             return
 
         fetch = partial(self._fetch, states=states)
-        top = self.read_height()
+        newest_height = self.read_height()
         with ThreadPoolExecutor(FETCHERS, "flobc-follow") as executor:
-            for start in range(height, top + 1, FOLLOW_BATCH):
-                yield from executor.map(fetch, range(start, min(start + FOLLOW_BATCH, top + 1)))
+            for start in range(height, newest_height + 1, FOLLOW_BATCH):
+                yield from executor.map(fetch, range(start, min(start + FOLLOW_BATCH, newest_height + 1)))
 
-        for head in self._ledger.follow(max(height, top + 1)):
+        for head in self._ledger.follow(max(height, newest_height + 1)):
             yield fetch(head.height)
 
     def _fetch(self, height: int, *, states: bool) -> SeenBlock:
-        """Return a block, with an empty body if the body is not available."""
-        missing = "the ledger has lost it"
+        """Return a block, with its core state if ``states`` is set. If the body is lost, return the header and why."""
+        missing_reason = "the ledger has lost it"
         try:
             block = self._ledger.get_block(height)
         except DataError as error:
             block = None
-            missing = str(error)
+            missing_reason = str(error)
         if block is not None:
             return SeenBlock(block, self._read_core(block) if states else None)
 
-        heads = self._ledger.list_blocks(height, 1)
-        if not heads:
+        header_only_blocks = self._ledger.list_blocks(height, 1)
+        if not header_only_blocks:
             raise DataError(f"The ledger at {self.name} has lost block {height}; use another ledger.")
-        return SeenBlock(heads[0], missing=missing)
+        return SeenBlock(header_only_blocks[0], missing=missing_reason)
 
     def _read_core(self, block: Block) -> CoreState | None:
         """Return a block's core state, or None if it is missing or damaged. Web pages can do without the state."""
@@ -222,8 +222,8 @@ class LedgerReader(ChainReader):
 
     def _close_clients(self) -> None:
         self._ledger.close()
-        if self._pages is not self._ledger:
-            self._pages.close()
+        if self._page_client is not self._ledger:
+            self._page_client.close()
 
 
 def watch_ledgers(
@@ -275,7 +275,7 @@ class KafkaLogReader(ChainReader):
         checkpoint: Checkpoint | None = None,
         best: BestModel | None = None,
     ) -> None:
-        super().__init__(name, genesis, 0, checkpoint)
+        super().__init__(name, genesis, height=0, checkpoint=checkpoint)
         self._read_records = read_records
         self._fetch_model = fetch_model
         self._close = close
@@ -329,29 +329,30 @@ def open_kafka_log(
     """
     topic = KafkaTopic(settings, get_topic_names(genesis)[0])
     try:
-        start = topic.starts().get(0, 0)
-        end = topic.ends().get(0, 0)
+        # The log has only partition 0. Its first offset is above 0 if old records were deleted.
+        start_offset = topic.starts().get(0, 0)
+        end_offset = topic.ends().get(0, 0)
 
-        checkpoint = fetch_checkpoint() if start else None
-        if checkpoint is not None and checkpoint.offset < start:
+        checkpoint = fetch_checkpoint() if start_offset else None
+        if checkpoint is not None and checkpoint.offset < start_offset:
             raise TransientError(
                 f"Records of the log at {settings.address} were deleted while it was read; run the same command again.",
                 0.0,
             )
-        if start and checkpoint is None:
+        if start_offset and checkpoint is None:
             raise DataError(
-                f"The log at {settings.address} lacks its records before offset {start}, and there is no checkpoint "
-                "from which to read the rest; use an archive or a ledger as the source."
+                f"The log at {settings.address} lacks its records before offset {start_offset}, and there is no "
+                "checkpoint from which to read the rest; use an archive or a ledger as the source."
             )
     except BaseException:
         topic.close(0)
         raise
 
-    first = 0 if checkpoint is None else checkpoint.offset
+    first_offset = 0 if checkpoint is None else checkpoint.offset
     return KafkaLogReader(
         settings.address,
         genesis,
-        read_records=lambda: read_topic(topic, first, end),
+        read_records=lambda: read_topic(topic, first_offset, end_offset),
         fetch_model=fetch_model,
         close=lambda: topic.close(0),
         checkpoint=checkpoint,

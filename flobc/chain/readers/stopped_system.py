@@ -74,11 +74,11 @@ class OfflineReader(ChainReader):
 
     def _require_sealed(self) -> None:
         """Check that the log has every block that a validator of this system saw."""
-        sealed = find_sealed_height(self._root, get_chain_id(self.genesis))
-        if self.height < sealed - 1:  # a validator seals a block only after the block before was certified
+        sealed_height = find_sealed_height(self._root, get_chain_id(self.genesis))
+        if self.height < sealed_height - 1:  # a validator seals a block only after the block before was certified
             raise DataError(
                 f"Kafka's files in {self.name} end at block {self.height}, but a validator has already sealed block "
-                f"{sealed}: the newest records are lost. Restore the directory from a backup."
+                f"{sealed_height}: the newest records are lost. Restore the directory from a backup."
             )
 
     def get_log_id(self) -> bytes:
@@ -157,8 +157,8 @@ def _replay_log(root: Path, log_id: bytes, start: int, end: int) -> _ReplayedCha
     """Compute the blocks from the records of the log, whose offsets are from ``start`` to below ``end``."""
     genesis = require_usable(load_genesis(root), str(root))
     checkpoint = _load_checkpoint(root, log_id, start) if start else None
-    first = 0 if checkpoint is None else checkpoint.offset
-    records = read_topic(_open_topic(root, get_topic_names(genesis)[0]), first, end)
+    first_offset = 0 if checkpoint is None else checkpoint.offset
+    records = read_topic(_open_topic(root, get_topic_names(genesis)[0]), first_offset, end)
     state = build_start_state(genesis, checkpoint)
 
     # A header commits to the state at which its round closed, not to the one at which it was certified.
@@ -167,7 +167,7 @@ def _replay_log(root: Path, log_id: bytes, start: int, end: int) -> _ReplayedCha
     blocks: dict[int, bytes] = {}
     keeper = CheckpointKeeper(log_id)
     is_recovered = False
-    for offset, step in enumerate(fold_log(state, records), first + 1):
+    for offset, step in enumerate(fold_log(state, records), first_offset + 1):
         keeper.take(step, offset)
         is_recovered |= step.is_recovery
 
