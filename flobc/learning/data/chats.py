@@ -55,15 +55,18 @@ def parse_chat(record: Any, place: str, *, needs_answer: bool = True) -> Chat:
     if needs_answer and record.get("label") is False:  # trl's unpaired preferences
         raise DataError(f"{place} has the label false, so its answer is rejected and must not be learnt; remove it.")
 
+    # A list of messages is treated as a completion without a prompt.
     prompt = [] if "messages" in record else record["prompt"]
     completion = record.get("messages", record.get("completion"))
     is_plain = isinstance(prompt, str) and not isinstance(completion, list)
     prompt, completion = _convert_to_messages(prompt, completion, place)
 
     messages = prompt + completion
+    # The answers are the assistant's messages after the prompt, unless their weight is 0. The very first message
+    # answers nothing, even if it is the assistant's greeting.
     answers = [
         index
-        for index in range(max(1, len(prompt)), len(messages))  # nothing precedes a greeting, so it is not an answer
+        for index in range(max(1, len(prompt)), len(messages))
         if messages[index]["role"] == "assistant" and messages[index].get("weight") != 0
     ]
     if needs_answer and not answers:
@@ -121,7 +124,8 @@ def read_chats(files: Sequence[Path], *, needs_answer: bool = True) -> list[Chat
     lines = []
     for file in files:
         try:
-            texts = file.read_text(encoding="utf-8-sig").split("\n")  # JSON may hold Unicode's other line breaks
+            # ``splitlines`` would also split at Unicode's other line breaks, which a JSON string may contain.
+            texts = file.read_text(encoding="utf-8-sig").split("\n")
         except (OSError, UnicodeError) as error:
             raise DataError(f"Cannot read {file} ({error}); save it as JSON lines in UTF-8.") from error
         if not any(map(str.strip, texts)):

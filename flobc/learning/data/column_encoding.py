@@ -52,27 +52,27 @@ GROUPED = "named by --group-by"
 """A column with this reason also decides how rows are divided, wherever the encoding is used."""
 MAX_VALUES = 50
 """Number of frequent values of a category that get their own column."""
-_MOSTLY = 0.9
+_LARGE_SHARE = 0.9
 """If this share of the cells are numbers, and there are many different ones, the other cells are mistakes."""
-_FEW = 10
+_FEW_CELLS = 10
 """In fewer cells, texts that do not repeat may still be categories."""
 _MOST_CODES = 8
 """So few different whole numbers are the answers of a form. Scales from 1 to 10 and most counts have more."""
 _PER_CODE = 10
 """With fewer cells for each value, a quantity may have few values by chance."""
 CODES = "codes"
-_WHOLE = re.compile(r"(-?\d+)(?:\.0+|,00?)")
+_WHOLE_NUMBER = re.compile(r"(-?\d+)(?:\.0+|,00?)")
 FEW_GAPS = 0.05
-_LARGEST = 10.0
+_MAX_DEVIATIONS = 10.0
 """Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
-_FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y", "%d%b%Y", "%d-%b-%Y")
-_TIMES = ("", " %H:%M", " %H:%M:%S")
+_DATE_FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y", "%d%b%Y", "%d-%b-%Y")
+_TIME_FORMATS = ("", " %H:%M", " %H:%M:%S")
 _DAY_S = 86_400.0
 HOURS = "hours"
 _HOURS = re.compile(r"(?:([+-]?\d+) days?,? )?([+-]?)(\d+):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?")
 """A time of day, or a duration as Python and pandas write it, such as ``2 days, 3:30:00`` or ``-1 days +23:00:00``."""
 _WORD = re.compile(r"[^\W\d]{2}")
-_WORDS = re.compile(r"\S\s+\S")
+_SEVERAL_WORDS = re.compile(r"\S\s+\S")
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d*)?")
 
 
@@ -156,76 +156,94 @@ def recognise(table: Table, name: str) -> Column:
 
 
 def recognise_kind(table: Table, name: str) -> Column:
-    """Like :func:`recognise`, but a column with only one value also gets the kind of that value."""
+    """Guess a column's kind from its cells: numbers, times of day, dates, free text, or else a category.
+
+    Unlike with :func:`recognise`, a column with only one value also gets the kind of that value.
+    """
     counts = {cell: count for cell, count in Counter(table.columns[name]).items() if cell.lower() not in MISSING}
-    present = sum(counts.values())
+    num_present = sum(counts.values())
 
-    numeric = _recognise_numbers(table, name, present)
-    if numeric is not None:
-        return numeric
+    number_column = _recognise_numbers(table, name, num_present)
+    if number_column is not None:
+        return number_column
 
-    written = [cell for cell in counts if cell.lower() not in NO_NUMBER]
-    if written:
-        if not np.isnan(parse_hours(written)).any():
+    filled_cells = [cell for cell in counts if cell.lower() not in NO_NUMBER]
+    if filled_cells:
+        if not np.isnan(parse_hours(filled_cells)).any():
             return Column(name, "number", format=HOURS)
-        date_format = _find_format(table, name, written)
+        date_format = _find_format(table, name, filled_cells)
         if date_format is not None:
             return guess_codes(Column(name, "date", format=date_format), table)
 
-    different = len(counts)
-    free_text_share = _MOSTLY if different <= MAX_VALUES else 0.5
-    if present >= _FEW and different > present * free_text_share:
+    num_different = len(counts)
+    # Texts that rarely repeat are free text. The threshold is lower if there are more values than a category keeps.
+    free_text_share = _LARGE_SHARE if num_different <= MAX_VALUES else 0.5
+    if num_present >= _FEW_CELLS and num_different > num_present * free_text_share:
         return Column(name, "unused", why=FREE_TEXT)
     return Column(name, "category", format=CODES)
 
 
-def _recognise_numbers(table: Table, name: str, present: int) -> Column | None:
-    """Return a column of quantities or of row numbers, or None for any other. ``present`` cells are not missing."""
+def _recognise_numbers(table: Table, name: str, num_present: int) -> Column | None:
+    """Return the encoding of a column of quantities or of row numbers, or None if the column holds something else.
+
+    Args:
+        table: The rows.
+        name: The column's name.
+        num_present: The number of its cells that are not missing.
+
+    Raises:
+        DataError: Nearly all cells are numbers, but a few are not.
+    """
     cells = table.columns[name]
     numbers = parse_numbers(cells, table.decimal)
     values = np.unique(numbers[~np.isnan(numbers)])
-    plain = Column(name, "number")
+    plain_column = Column(name, "number")
     if not len(values):
-        return plain if all(cell.lower() in UNKNOWN for cell in set(cells)) else None
+        return plain_column if all(cell.lower() in UNKNOWN for cell in set(cells)) else None
 
     if not np.isnan(numbers).any() and is_row_number_column(name, numbers):
         return Column(name, "unused", why="numbers the rows")
-    if _are_codes(name, values, present):
+    if _are_codes(name, values, num_present):
         return None
-    if len(values) <= _FEW and _parse_column(plain, table).wrong_rows:
+    if len(values) <= _FEW_CELLS and _parse_column(plain_column, table).wrong_rows:  # a few numbers mixed with texts
         return None
 
-    column = guess_codes(plain, table)
-    wrong = _parse_column(column, table).wrong_rows
-    if 0 < len(wrong) <= (1 - _MOSTLY) * present:
+    column = guess_codes(plain_column, table)
+    wrong_rows = _parse_column(column, table).wrong_rows
+    if 0 < len(wrong_rows) <= (1 - _LARGE_SHARE) * num_present:
         raise DataError(
-            f"{table.locate(wrong[0])} has {cells[wrong[0]]!r} in column {name!r}, where nearly all other values are "
-            "numbers; correct it, or leave it empty."
+            f"{table.locate(wrong_rows[0])} has {cells[wrong_rows[0]]!r} in column {name!r}, where nearly all other "
+            "values are numbers; correct it, or leave it empty."
         )
-    return None if wrong else column
+    return None if wrong_rows else column
 
 
-def _are_codes(name: str, values: Numbers, present: int) -> bool:
+def _are_codes(name: str, values: Numbers, num_present: int) -> bool:
+    """Return whether a column's distinct ``values`` are codes of categories instead of quantities.
+
+    They are codes if the column's name says so, if they are only 0 and 1, or if they are a few whole numbers that
+    repeat often among the ``num_present`` cells.
+    """
     words = split_words(name)
     if CODE_NAME.fullmatch(words) or set(values.tolist()) <= {0, 1}:
         return True
-    most = MAX_VALUES if words.endswith(" id") else _MOST_CODES
-    return len(values) <= min(most, present / _PER_CODE) and not (values % 1).any()
+    max_codes = MAX_VALUES if words.endswith(" id") else _MOST_CODES
+    return len(values) <= min(max_codes, num_present / _PER_CODE) and not (values % 1).any()
 
 
 def guess_codes(column: Column, table: Table) -> Column:
     """Return a column of numbers or dates with the missing codes and the limits that its cells suggest."""
     cells = table.columns[column.name]
-    unread = sorted({cells[row] for row in _parse_column(column, table).wrong_rows})
+    unparsed_cells = sorted({cells[row] for row in _parse_column(column, table).wrong_rows})
     # A text with a digit, such as "12 H", has a value that would be lost. Many different texts are not codes.
-    words = [word for word in unread if not re.search(r"\d", word)] if len(unread) <= _FEW else []
+    words = [word for word in unparsed_cells if not re.search(r"\d", word)] if len(unparsed_cells) <= _FEW_CELLS else []
 
     limits = {cell: _substitute_limit(cell, table.decimal) for cell in set(cells) if LIMIT.match(cell)}
     limits = {cell: number for cell, number in limits.items() if not np.isnan(number)}
     limits |= dict.fromkeys(filter(UNDETECTED.fullmatch, words), 0.0)
 
-    missing = suspect_codes(column, table) + [word for word in words if word not in limits]
-    return replace(column, missing=tuple(missing), limits=tuple(sorted(limits.items())))
+    missing_codes = suspect_codes(column, table) + [word for word in words if word not in limits]
+    return replace(column, missing=tuple(missing_codes), limits=tuple(sorted(limits.items())))
 
 
 def suspect_codes(column: Column, table: Table) -> list[str]:
@@ -247,23 +265,23 @@ def find_text_column(table: Table, names: Sequence[str]) -> str:
         DataError: None or several do.
     """
     cells = {name: [cell for cell in table.columns[name] if cell.lower() not in MISSING] for name in names}
-    worded = [name for name in names if _is_mostly(cells[name], _WORD)]
-    varied = [name for name in worded if 2 * len(set(cells[name])) > len(cells[name])]
-    spaced = [name for name in worded if _is_mostly(cells[name], _WORDS)]
+    with_words = [name for name in names if _is_mostly(cells[name], _WORD)]
+    with_many_values = [name for name in with_words if 2 * len(set(cells[name])) > len(cells[name])]
+    with_spaces = [name for name in with_words if _is_mostly(cells[name], _SEVERAL_WORDS)]
 
     # Take the strongest sign that any column shows.
-    varied_and_spaced = [name for name in varied if name in spaced]
-    found = varied_and_spaced or spaced or varied
-    if not found and len(names) == 1:
-        found = worded
+    with_both = [name for name in with_many_values if name in with_spaces]
+    candidates = with_both or with_spaces or with_many_values
+    if not candidates and len(names) == 1:
+        candidates = with_words
 
-    if len(found) != 1:
-        problem = "several columns" if found else "no column"
+    if len(candidates) != 1:
+        problem = "several columns" if candidates else "no column"
         raise DataError(
             f"{table.name} has {problem} of free text for the pretrained model; name one with --text: "
-            f"{', '.join((found or list(names))[:20])}."
+            f"{', '.join((candidates or list(names))[:20])}."
         )
-    return found[0]
+    return candidates[0]
 
 
 def _is_mostly(cells: Sequence[str], pattern: re.Pattern[str]) -> bool:
@@ -274,19 +292,19 @@ def fit(column: Column, table: Table) -> Column:
     """Return the column with the values that the encoding takes from ``table``, which holds only training data."""
     if column.kind == "category":
         counts = Counter(read_categories(column, table))
-        frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
-        return replace(column, mean=0.0, scale=1.0, gaps=False, values=tuple(sorted(frequent)), why="")
+        frequent_values = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
+        return replace(column, mean=0.0, scale=1.0, gaps=False, values=tuple(sorted(frequent_values)), why="")
     if column.kind in ("text", "time", "unused"):
         return column
 
     numbers = read_numbers(column, table)
-    known = numbers[~np.isnan(numbers)]
-    if len(known) == 0:
+    known_numbers = numbers[~np.isnan(numbers)]
+    if len(known_numbers) == 0:
         return column.to_unused(f"{EMPTY} in the training data")
 
     # Six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding.
-    mean, scale = (float(f"{value:.6g}") for value in (known.mean(), known.std()))
-    gaps = len(numbers) - len(known) > FEW_GAPS * len(numbers)
+    mean, scale = (float(f"{value:.6g}") for value in (known_numbers.mean(), known_numbers.std()))
+    gaps = len(numbers) - len(known_numbers) > FEW_GAPS * len(numbers)
     return replace(column, mean=mean, scale=scale or 1.0, gaps=gaps, values=(), why="")
 
 
@@ -319,19 +337,20 @@ def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
     if column.kind == "category":
         indices = {value: index for index, value in enumerate(column.values)}
         one_hot = np.zeros((len(table), len(indices) + 1), dtype=np.float32)
-        chosen = [indices.get(value, len(indices)) for value in read_categories(column, table)]
-        one_hot[np.arange(len(table)), chosen] = 1.0  # the last column is for unknown values, and is dropped
+        value_indices = [indices.get(value, len(indices)) for value in read_categories(column, table)]
+        one_hot[np.arange(len(table)), value_indices] = 1.0  # the last column is for unknown values, and is dropped
         return one_hot[:, :-1]
 
     numbers = read_numbers(column, table)
-    missing = np.isnan(numbers)
-    parts = [np.clip((numbers - column.mean) / column.scale, -_LARGEST, _LARGEST)]
+    is_missing = np.isnan(numbers)
+    # Standardise. A date also gets its season, as the sine and cosine of its position in the year.
+    parts = [np.clip((numbers - column.mean) / column.scale, -_MAX_DEVIATIONS, _MAX_DEVIATIONS)]
     if column.kind == "date":
         angle = numbers * (2 * np.pi / 365.2425)
         parts += [np.sin(angle), np.cos(angle)]
 
-    inputs = np.where(missing, 0.0, np.stack(parts)).T.astype(np.float32)
-    return np.column_stack([inputs, missing.astype(np.float32)]) if column.gaps else inputs
+    inputs = np.where(is_missing, 0.0, np.stack(parts)).T.astype(np.float32)
+    return np.column_stack([inputs, is_missing.astype(np.float32)]) if column.gaps else inputs
 
 
 def count_changes(column: Column, table: Table) -> dict[str, int]:
@@ -352,7 +371,7 @@ def count_changes(column: Column, table: Table) -> dict[str, int]:
     return {
         "results beyond a limit of detection, replaced by a number": int((~np.isnan(distances[is_limit])).sum()),
         "missing values, replaced by the mean": int(np.isnan(distances).sum()),
-        f"outliers, cut at {_LARGEST:g} standard deviations": int((distances > _LARGEST).sum()),
+        f"outliers, cut at {_MAX_DEVIATIONS:g} standard deviations": int((distances > _MAX_DEVIATIONS).sum()),
     }
 
 
@@ -380,7 +399,7 @@ def read_categories(column: Column, table: Table) -> list[str]:
             return normalise(cell)
         if cell.lower() in UNKNOWN:
             return ""
-        whole = _WHOLE.fullmatch(cell)
+        whole = _WHOLE_NUMBER.fullmatch(cell)
         return whole[1] if whole else cell
 
     values = map_cells(table.columns[column.name], read)
@@ -417,6 +436,7 @@ class _ParsedColumn(NamedTuple):
 
 
 def _parse_column(column: Column, table: Table) -> _ParsedColumn:
+    """Parse a column's cells as numbers, hours or days, and apply its declared limits and missing codes."""
     cells = table.columns[column.name]
     if column.format == HOURS:
         numbers = parse_hours(cells)
@@ -424,13 +444,14 @@ def _parse_column(column: Column, table: Table) -> _ParsedColumn:
         numbers = parse_dates(cells, column.format)
     else:
         numbers = parse_numbers(cells, table.decimal)
+        # A cell that is not a number may be a result such as "<10".
         rows = np.flatnonzero(np.isnan(numbers)).tolist()
         numbers[rows] = _parse_each([cells[row] for row in rows], lambda cell: _substitute_limit(cell, table.decimal))
 
     if column.limits:
         limits = {_fold_limit(text): number for text, number in column.limits}
-        declared = _parse_each(cells, lambda cell: limits.get(_fold_limit(cell), np.nan))
-        numbers = np.where(np.isnan(declared), numbers, declared)
+        declared_numbers = _parse_each(cells, lambda cell: limits.get(_fold_limit(cell), np.nan))
+        numbers = np.where(np.isnan(declared_numbers), numbers, declared_numbers)
 
     is_missing = mark_declared_missing(column, table)
     numbers[is_missing] = np.nan
@@ -466,7 +487,10 @@ def list_declared_limits(column: Column) -> tuple[tuple[str, float], ...]:
 
 
 def has_usual_codes(column: Column) -> bool:
-    """Return whether all missing codes are usual, and each declared limit is a lower one that counts as 0 to itself."""
+    """Return whether a column has only the missing codes and limits that exports commonly have.
+
+    A declared limit is usual if it means "below the limit of detection", and counts as a number from 0 to that limit.
+    """
     for text, number in list_declared_limits(column):
         _, limit = parse_limit(text, ".")
         is_in_range = number == 0 or 0 < number <= limit
@@ -506,6 +530,7 @@ def map_cells(cells: Sequence[str], function: Callable[[str], Result]) -> list[R
 
 
 def _parse_number(cell: str, decimal: str) -> float:
+    """Return a cell's number without currency sign, percent sign and thousands separators, or NaN."""
     text = cell.strip("$€£% ")
     if decimal == ",":
         if "," in text:
@@ -514,7 +539,7 @@ def _parse_number(cell: str, decimal: str) -> float:
         text = text.replace(",", "")
 
     try:
-        return float(text) if "_" not in text else np.nan
+        return float(text) if "_" not in text else np.nan  # Python would read 1_000 as a number
     except ValueError:
         return np.nan
 
@@ -548,17 +573,18 @@ def _parse_date(cell: str, form: str) -> float:
 
 def _find_format(table: Table, name: str, present: Iterable[str]) -> str | None:
     """Return the format of a column of dates, or None for other texts. Dates with an unclear order are refused."""
-    different = sorted(set(present))
-    forms = ["iso", *(f"{form}{time}" for form in _FORMATS for time in _TIMES)]
-    fitting = [form for form in forms if not np.isnan(_parse_date(different[0], form))]
-    fitting = [form for form in fitting if not np.isnan(parse_dates(different, form)).any()]
+    distinct_cells = sorted(set(present))
+    forms = ["iso", *(f"{form}{time}" for form in _DATE_FORMATS for time in _TIME_FORMATS)]
+    # One cell rules out most formats, before all cells are parsed with the remaining ones.
+    fitting_forms = [form for form in forms if not np.isnan(_parse_date(distinct_cells[0], form))]
+    fitting_forms = [form for form in fitting_forms if not np.isnan(parse_dates(distinct_cells, form)).any()]
 
-    if len(fitting) > 1:
-        first, other = (parse_dates(different, form) for form in fitting[:2])
-        unclear = np.flatnonzero(first != other)
-        if len(unclear):
+    if len(fitting_forms) > 1:
+        first_days, other_days = (parse_dates(distinct_cells, form) for form in fitting_forms[:2])
+        unclear_indices = np.flatnonzero(first_days != other_days)
+        if len(unclear_indices):
             raise DataError(
-                f"The column {name!r} of {table.name} has dates such as {different[unclear[0]]}, in which day and "
-                "month cannot be told apart; write them as 2024-12-31."
+                f"The column {name!r} of {table.name} has dates such as {distinct_cells[unclear_indices[0]]}, in which "
+                "day and month cannot be told apart; write them as 2024-12-31."
             )
-    return fitting[0] if fitting else None
+    return fitting_forms[0] if fitting_forms else None

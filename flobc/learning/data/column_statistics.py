@@ -93,8 +93,9 @@ def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, An
 
 
 def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
+    """Return what a party publishes about one column: its kind and codes, and its frequent values or its moments."""
     table = persons.table
-    if column.why == CONSTANT:  # it may differ at other parties
+    if column.why == CONSTANT:  # it may vary between parties, so its kind is still needed
         column = replace(recognise_kind(table, column.name), missing=column.missing, limits=column.limits)
 
     summary: dict[str, Any] = {"name": column.name, "kind": column.kind, "format": column.format, "why": column.why}
@@ -106,8 +107,10 @@ def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
 
     if column.kind == "category":
         cells = read_categories(column, table)
-        rare = persons.find_rare(cells)
-        summary["values"] = {value: count for value, count in sorted(Counter(cells).items()) if value not in rare}
+        rare_values = persons.find_rare(cells)
+        summary["values"] = {
+            value: count for value, count in sorted(Counter(cells).items()) if value not in rare_values
+        }
     elif column.kind in ("number", "date"):
         summary |= _summarise_numbers(read_numbers(column, table), persons)
     return summary
@@ -116,14 +119,15 @@ def _summarise(column: Column, persons: Persons) -> dict[str, Any]:
 def _summarise_numbers(numbers: Numbers, persons: Persons) -> dict[str, Any]:
     """Return count, mean and variance, or nothing if too few persons have a number."""
     is_known = ~np.isnan(numbers)
-    known = numbers[is_known]
+    known_numbers = numbers[is_known]
     winsorised = winsorise(numbers, persons.numbers, persons.min_patients)[is_known]
     if np.isnan(winsorised).all():
         return {}
 
-    if winsorised.var() < (1 - _DOMINANCE) * known.var():
-        known = winsorised
-    return {"count": len(known), "mean": float(known.mean()), "variance": float(known.var())}
+    # If a few outliers cause most of the variance, use the winsorised numbers, which do not reveal them.
+    if winsorised.var() < (1 - _DOMINANCE) * known_numbers.var():
+        known_numbers = winsorised
+    return {"count": len(known_numbers), "mean": float(known_numbers.mean()), "variance": float(known_numbers.var())}
 
 
 def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
@@ -132,32 +136,39 @@ def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
     Raises:
         DataError: The parties disagree about the label, columns, grouping or split, or have only one class.
     """
-    has_names = len({path.name for path in paths}) == len(paths)
-    parties = [_read(path, path.name if has_names else str(path)) for path in sorted(paths)]
+    has_unique_names = len({path.name for path in paths}) == len(paths)
+    parties = [_read(path, path.name if has_unique_names else str(path)) for path in sorted(paths)]
     _require_same_layout(parties)
 
     labels = [party.label for party in parties]
-    merged = _merge(labels)
+    label_column = _merge(labels)
     classes = _merge_classes({party.file: party.classes for party in parties})
     if len(classes) == 1:
         raise DataError(
-            f"Every {merged.name} of these parties is {classes[0]!r}, so there is nothing to learn; add the statistics "
-            "of a party with another class."
+            f"Every {label_column.name} of these parties is {classes[0]!r}, so there is nothing to learn; add the "
+            "statistics of a party with another class."
         )
 
-    inputs = [_merge([party.columns[name] for party in parties]) for name in sorted(parties[0].columns)]
+    input_columns = [_merge([party.columns[name] for party in parties]) for name in sorted(parties[0].columns)]
     _require_one_grouping([part for party in parties for part in party.columns.values()])
 
-    warnings = _compare_classes(parties) if classes else _compare(merged, labels)
-    for column in inputs:
+    warnings = _compare_classes(parties) if classes else _compare(label_column, labels)
+    for column in input_columns:
         warnings += _compare(column, [party.columns[column.name] for party in parties])
 
-    outcome = Label(merged.name, classes, merged.mean, merged.scale, missing=merged.missing, limits=merged.limits)
-    if len(classes) == 2 or any(column.kind == "time" for column in inputs):
+    outcome = Label(
+        label_column.name,
+        classes,
+        label_column.mean,
+        label_column.scale,
+        missing=label_column.missing,
+        limits=label_column.limits,
+    )
+    if len(classes) == 2 or any(column.kind == "time" for column in input_columns):
         outcome = outcome.with_event(_merge_events(labels) or guess_event(classes))
 
-    # Reading it back applies the checks that any schema must pass.
-    encoding = TableEncoding(outcome, tuple(inputs), parties[0].split_by)
+    # Reading the encoding back from JSON applies the checks that any schema must pass.
+    encoding = TableEncoding(outcome, tuple(input_columns), parties[0].split_by)
     return read_encoding(encoding.to_json(), "The merged schema"), shorten(warnings)
 
 
@@ -200,16 +211,16 @@ def _require_one_grouping(parts: Sequence[_Summary]) -> None:
 
 def _compare_classes(parties: Sequence[_Party]) -> list[str]:
     """Return a warning for each party with classes of its own, unless one party has all classes."""
-    everything = {name for party in parties for name in party.classes}
-    if any(everything == set(party.classes) for party in parties):
+    all_classes = {name for party in parties for name in party.classes}
+    if any(all_classes == set(party.classes) for party in parties):
         return []
 
     # The statistics do not say how frequent a class is, so all count the same.
-    files = {}
+    counts_by_file = {}
     for party in parties:
         rows_per_class = party.label.rows // len(party.classes) or 1
-        files[party.file] = Counter(dict.fromkeys(party.classes, rows_per_class))
-    return compare_values(parties[0].label.column.name, files, is_label=True)
+        counts_by_file[party.file] = Counter(dict.fromkeys(party.classes, rows_per_class))
+    return compare_values(parties[0].label.column.name, counts_by_file, is_label=True)
 
 
 def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
@@ -224,7 +235,11 @@ def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
 
 
 def _find_spread(part: _Summary) -> Spread:
-    """Return a party's numbers. Statistics have no limits, but mean and variance show a constant, or two codes."""
+    """Return the spread of one party's numbers in a column.
+
+    Statistics do not state the lowest and highest number. But these follow from mean and variance if the column is
+    constant, or has only two neighbouring whole numbers.
+    """
     spread = Spread(part.file, part.mean, sqrt(part.variance), part.rows, part.count)
     if isclose(part.mean + spread.scale, part.mean):
         return replace(spread, lowest=part.mean, highest=part.mean, different=1)
@@ -275,6 +290,7 @@ def _align_kinds(parts: Sequence[_Summary]) -> Sequence[_Summary]:
 
 
 def _to_numbers(part: _Summary) -> _Summary:
+    """Convert the summary of a category whose values are all numbers to count, mean and variance. Keep any other."""
     counts = {value: count for value, count in part.values.items() if value and count > 0}
     numbers = parse_numbers(list(counts))
     if part.column.kind != "category" or not counts or np.isnan(numbers).any():
@@ -288,14 +304,18 @@ def _to_numbers(part: _Summary) -> _Summary:
 
 
 def _merge_values(parts: Sequence[_Summary]) -> Column:
-    """Return the encoding of one column. If any party does not learn from it, or groups by it, all do the same."""
-    filled = [part for part in parts if not part.column.why.startswith(EMPTY)] or parts
-    first = filled[0]
-    for part in sorted(filled, key=lambda part: part.column.why != GROUPED):
+    """Return the common encoding of a column from each party's summary of it.
+
+    Parties at which the column is empty do not decide its kind. If another party does not learn from the column, or
+    groups by it, all do the same.
+    """
+    filled_parts = [part for part in parts if not part.column.why.startswith(EMPTY)] or parts
+    first = filled_parts[0]
+    for part in sorted(filled_parts, key=lambda part: part.column.why != GROUPED):
         if part.column.kind == "unused":
             return part.column
 
-    for part in filled:
+    for part in filled_parts:
         if part.column != first.column:
             kinds = [f"{each.column.kind} {each.column.format}".removesuffix(CODES).strip() for each in (first, part)]
             raise DataError(
@@ -305,17 +325,19 @@ def _merge_values(parts: Sequence[_Summary]) -> Column:
 
     if first.column.kind == "category":
         counts = sum((Counter(part.values) for part in parts), Counter[str]())
-        frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
-        return replace(first.column, values=tuple(sorted(frequent)))
+        frequent_values = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
+        return replace(first.column, values=tuple(sorted(frequent_values)))
     return first.column if first.column.kind in ("text", "time") else _merge_numbers(first.column, parts)
 
 
 def _merge_numbers(column: Column, parts: Sequence[_Summary]) -> Column:
+    """Return a column with the mean and standard deviation of all parties' numbers, rounded to six digits."""
     count = sum(part.count for part in parts)
     if not count:
         return Column(column.name, "unused", why=EMPTY)
 
     mean = sum(part.count * part.mean for part in parts) / count
+    # The total variance is the variance within the parties plus that between their means.
     variance = sum(part.count * (part.variance + (part.mean - mean) ** 2) for part in parts) / count
 
     rows = sum(part.rows for part in parts)
@@ -348,6 +370,7 @@ def _read(path: Path, name: str) -> _Party:
 
 
 def _read_summary(file: str, rows: int, item: Mapping[str, Any]) -> _Summary:
+    """Parse one column's entry in the statistics ``file`` of a party that has ``rows`` training rows."""
     cell_format = CODES if item["kind"] == "category" else str(item["format"])
     column = Column(str(item["name"]), item["kind"], format=cell_format, why=str(item["why"]))
     values = {value: int(count) for value, count in item.get("values", {}).items()}

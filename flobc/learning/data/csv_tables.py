@@ -131,9 +131,11 @@ def read_header(path: Path) -> tuple[list[str], str]:
 
     try:
         with path.open(newline="", encoding="utf-8-sig") as file:
-            first = file.readline()
+            first_line = file.readline()
             # The delimiter is the character that splits the first line into the most cells.
-            delimiter = max(_DELIMITERS, key=lambda each: len(next(csv.reader([first], delimiter=each), [])))
+            delimiter = max(
+                _DELIMITERS, key=lambda candidate: len(next(csv.reader([first_line], delimiter=candidate), []))
+            )
             file.seek(0)
             return [name.strip() for name in next(csv.reader(file, delimiter=delimiter), [])], delimiter
     except (OSError, UnicodeDecodeError, csv.Error) as error:
@@ -153,10 +155,10 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
             f"{path} holds no examples, or begins with an empty line; its first line must name the columns."
         )
 
-    ragged = []
+    ragged_rows = []
 
     def skip_ragged(row: Any) -> str:
-        ragged.append(row)
+        ragged_rows.append(row)
         return "skip"
 
     try:
@@ -172,16 +174,18 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
     except (OSError, UnicodeDecodeError, pyarrow.ArrowException) as error:
         raise _build_unreadable(path, error) from error
 
-    breaks = np.zeros(len(table), np.int64)
+    # Messages name lines of the file, and a row spans several lines if its cells contain line breaks.
+    line_breaks = np.zeros(len(table), np.int64)
     if b'"' in content:  # only quoted cells can contain line breaks
         for column in table.columns:
-            breaks += pyarrow.compute.count_substring_regex(column, r"\r\n|\r|\n").to_numpy()
-    if ragged:
-        row = ragged[0]
-        line = _find_lines(content, [*breaks[: row.number - 1], 0])[-1]
+            line_breaks += pyarrow.compute.count_substring_regex(column, r"\r\n|\r|\n").to_numpy()
+    if ragged_rows:
+        row = ragged_rows[0]
+        # Only the rows before the ragged one decide where it begins, so its own line breaks count as 0.
+        line = _find_lines(content, [*line_breaks[: row.number - 1], 0])[-1]
         raise DataError(f"Line {line} of {path} has {row.actual_columns} values, but there are {len(header)} columns.")
 
-    lines = _find_lines(content, breaks.tolist())
+    lines = _find_lines(content, line_breaks.tolist())
     for name, column in zip(header, table.columns, strict=True):
         too_long = np.flatnonzero(pyarrow.compute.binary_length(column).to_numpy() > _MAX_CELL_BYTES)
         if too_long.size:
@@ -189,7 +193,7 @@ def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list
                 f"Line {lines[too_long[0]]} of {path} has more than {_MAX_CELL_BYTES} bytes in column {name!r}; "
                 "close its quotation mark, or shorten it."
             )
-    return table.slice(1).columns, lines[1:]
+    return table.slice(1).columns, lines[1:]  # without the header
 
 
 def _find_lines(content: bytes, breaks: Sequence[int]) -> list[int]:
@@ -231,10 +235,10 @@ def require_names(path: Path, header: Sequence[str]) -> None:
                 f"Column {index} of {path} has no name. If it holds row numbers, as pandas and R write them, remove "
                 "it; otherwise name it."
             )
-        first = header.index(name) + 1
-        if first < index:
+        first_index = header.index(name) + 1
+        if first_index < index:
             raise DataError(
-                f"Columns {first} and {index} of {path} are both called {name!r}; rename or remove one of them."
+                f"Columns {first_index} and {index} of {path} are both called {name!r}; rename or remove one of them."
             )
 
 
@@ -263,7 +267,7 @@ def require_no_row_numbers(path: Path, header: Sequence[str], table: npt.NDArray
     Raises:
         DataError: A feature numbers the rows.
     """
-    if len(header) < 3:
+    if len(header) < 3:  # the label and a single feature
         return
     for name, column in zip(header, table.T, strict=True):
         if name != label and is_row_number_column(name, column):
@@ -294,10 +298,10 @@ def read_csv(path: Path, label: str = "label") -> Examples:
     )
     require_no_row_numbers(path, header, table, label)
 
-    index = header.index(label)
+    label_index = header.index(label)
     return Examples(
-        np.delete(table, index, axis=1).astype(np.float32),
-        normalise_labels(np.ascontiguousarray(table[:, index])),
+        np.delete(table, label_index, axis=1).astype(np.float32),
+        normalise_labels(np.ascontiguousarray(table[:, label_index])),
     )
 
 

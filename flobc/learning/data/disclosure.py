@@ -103,15 +103,16 @@ def winsorise(numbers: Numbers, persons: Indices, min_patients: int) -> Numbers:
     """
 
     def find_limit(rows: Indices) -> float:
-        firsts = np.sort(np.unique(persons[rows], return_index=True)[1])
-        return float(numbers[rows[firsts[min_patients - 1]]])
+        """Return the number at which these sorted rows have reached ``min_patients`` different persons."""
+        first_places = np.sort(np.unique(persons[rows], return_index=True)[1])
+        return float(numbers[rows[first_places[min_patients - 1]]])
 
-    known = np.flatnonzero(~np.isnan(numbers))
-    if len(np.unique(persons[known])) < count_needed_for_mean(min_patients):
+    known_rows = np.flatnonzero(~np.isnan(numbers))
+    if len(np.unique(persons[known_rows])) < count_needed_for_mean(min_patients):
         return np.full_like(numbers, np.nan)
 
-    rising = known[np.argsort(numbers[known])]
-    return np.clip(numbers, find_limit(rising), find_limit(rising[::-1]))
+    ascending_rows = known_rows[np.argsort(numbers[known_rows])]
+    return np.clip(numbers, find_limit(ascending_rows), find_limit(ascending_rows[::-1]))
 
 
 def protect_encoding(
@@ -132,12 +133,14 @@ def protect_encoding(
     """
     persons = Persons(table, encoding, min_patients)
     label = _protect_label(encoding, persons)
-    protected = replace(encoding, label=label, columns=tuple(_protect(column, persons) for column in encoding.columns))
-    if not protected.inputs:
+    protected_encoding = replace(
+        encoding, label=label, columns=tuple(_protect(column, persons) for column in encoding.columns)
+    )
+    if not protected_encoding.inputs:
         raise DataError(f"{table.name} has too few persons to describe any of its columns without revealing one.")
 
     left_out = []
-    for old, new in zip(encoding.columns, protected.columns, strict=True):
+    for old, new in zip(encoding.columns, protected_encoding.columns, strict=True):
         if old.width and not new.width:
             left_out.append(f"the column {old.name!r}")
         elif old.width and old.values != new.values:
@@ -146,7 +149,7 @@ def protect_encoding(
     notes = [f"Each {persons.column!r} counts as one person." if persons.column else _BY_ROWS]
     if left_out:
         notes.append(f"Too few persons have these, so the model does not learn from them: {_join(left_out)}.")
-    return protected, notes
+    return protected_encoding, notes
 
 
 def require_frequent_classes(name: str, rare: Sequence[str], min_patients: int = FEWEST_PERSONS) -> None:
@@ -178,7 +181,8 @@ def list_rare_classes(encoding: TableEncoding, persons: Persons) -> list[str]:
 def _list_rare_codes(column: Column, table: Table, person_column: str, min_patients: int) -> list[str]:
     """Return the words among a column's missing codes and limits that some persons have, but too few.
 
-    A guess takes them from the cells, so they may be remarks about one person. It takes only usual or frequent numbers.
+    Guessed words come from the cells, so they may be remarks about one person. Numbers need no such check, because
+    only usual or frequent ones are guessed.
     """
     words = [text for text in (*column.missing, *dict(column.limits)) if any(map(str.isalpha, text))]
     if not words or column.name not in table.columns:
@@ -219,14 +223,14 @@ def is_derived_from(encoding: TableEncoding, training: Table) -> bool:
     One exact mean and scale shows this. Categories count only if there are no numbers, and if they list a rare value,
     because a public list of codes may well equal the table's.
     """
-    used = [column for column in encoding.columns if column.width]
-    numeric = [column for column in used if column.kind != "category"]
-    if numeric:
-        return any(column.mean and fit(column, training) == column for column in numeric)
+    used_columns = [column for column in encoding.columns if column.width]
+    numeric_columns = [column for column in used_columns if column.kind != "category"]
+    if numeric_columns:
+        return any(column.mean and fit(column, training) == column for column in numeric_columns)
 
     persons = Persons(training, encoding)
-    is_exact = bool(used) and all(fit(column, training) == column for column in used)
-    has_rare_values = any(_protect(column, persons) != column for column in used)
+    is_exact = bool(used_columns) and all(fit(column, training) == column for column in used_columns)
+    has_rare_values = any(_protect(column, persons) != column for column in used_columns)
     return is_exact and (has_rare_values or bool(list_rare_classes(encoding, persons)))
 
 
@@ -235,6 +239,7 @@ def _join(texts: Sequence[str]) -> str:
 
 
 def _protect_label(encoding: TableEncoding, persons: Persons) -> Label:
+    """Return the label as it may be published. Raise DataError if a class or its mean would reveal a person."""
     label = encoding.label
     if label.classes:
         counts = persons.count(label.classes[each] for each in encoding.encode_labels(persons.table))
@@ -271,11 +276,13 @@ def _protect_category(column: Column, persons: Persons) -> Column:
     counts = persons.count(cells)
     values = tuple(value for value in column.values if counts[value] >= persons.min_patients)
 
+    # The column is kept only if enough persons have another value than the first one.
     is_varied = any(values) and persons.count(cell == values[0] for cell in cells)[False] >= persons.min_patients
     return replace(column, values=values) if is_varied else column.to_unused(_TOO_FEW)
 
 
 def _protect_numbers(column: Column, persons: Persons) -> Column:
+    """Return a column with the rounded mean and scale of its winsorised numbers, or as unused if too little remains."""
     numbers = winsorise(read_numbers(column, persons.table), persons.numbers, persons.min_patients)
     is_known = ~np.isnan(numbers)
     if not is_known.any():

@@ -72,10 +72,10 @@ def fetch_data_set(name: str, directory: Path, progress: Callable[[str], None]) 
         progress(f"{name} is in {target} already, with correct checksums")
         return target
 
-    with new_directory(target) as partial:
+    with new_directory(target) as temporary_folder:
         for file in mirror.checksums:
             progress(f"downloading {file}")
-            _download(mirror, file, partial, target)
+            _download(mirror, file, temporary_folder, target)
     progress(f"{name} is in {target}")
     return target
 

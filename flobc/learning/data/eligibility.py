@@ -88,11 +88,11 @@ def _compare(table: Table, criterion: str, columns: Mapping[str, Column]) -> npt
     compare = _COMPARISONS[sign]
     limit = parse_numbers([value])[0]
 
-    if sign in _EQUALITIES:
+    if sign in _EQUALITIES:  # a cell may equal the value as a text or as a number
         is_equal = (np.array(cells) == value) | (parse_numbers(cells, table.decimal) == limit)
         return np.asarray(compare(is_equal, True) & _mark_known(column, table, value))
 
-    if not np.isnan(limit):
+    if not np.isnan(limit):  # a cell such as "<10" stands for a range, whose two ends must meet the criterion
         lowest, highest = _read_ranges(replace(column, kind="number"), table)
         return np.asarray(compare(lowest, limit) & compare(highest, limit))
 
@@ -122,12 +122,13 @@ def _read_ranges(column: Column, table: Table) -> tuple[Numbers, Numbers]:
         if not sign or np.isnan(limit + lowest[row]):
             continue
 
+        # One end of the range is at the stated limit, and the other is as far away as possible.
         if sign.startswith(">"):
-            far = np.inf
+            far_end = np.inf
         elif limit > 0:
-            far = 0.0  # a concentration below its limit of detection is not negative
+            far_end = 0.0  # a concentration below its limit of detection is not negative
         else:
-            far = -np.inf
-        near = limit if sign.endswith("=") else float(np.nextafter(limit, far))
-        lowest[row], highest[row] = sorted((near, far))
+            far_end = -np.inf
+        near_end = limit if sign.endswith("=") else float(np.nextafter(limit, far_end))
+        lowest[row], highest[row] = sorted((near_end, far_end))
     return lowest, highest

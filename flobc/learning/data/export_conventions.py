@@ -91,24 +91,25 @@ def suspect_missing_codes(numbers: npt.NDArray[np.float64]) -> list[float]:
     values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
     is_candidate = np.array([_MISSING_CODE.fullmatch(f"{value:.15g}") is not None for value in values.tolist()], bool)
     is_candidate |= values >= _find_remote_codes(values[~is_candidate], counts[~is_candidate])
-    others = values[~is_candidate]
-    if len(others) < 2:
+    ordinary_values = values[~is_candidate]
+    if len(ordinary_values) < 2:
         return []
 
-    found = []
+    suspected_codes = []
     for code, count in zip(values[is_candidate].tolist(), counts[is_candidate].tolist(), strict=True):
-        nearest = counts[~is_candidate][np.argsort(np.abs(others - code))[:_NEIGHBOURS]]
+        nearest_counts = counts[~is_candidate][np.argsort(np.abs(ordinary_values - code))[:_NEIGHBOURS]]
         # A saturation of 98 % and an Apgar score of 9 are frequent, but so are the values beside them.
-        beside = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
-        is_spike = len(nearest) == _NEIGHBOURS and count > _SPIKE * max(nearest.max(), beside)
+        adjacent_count = counts[np.abs(values - code) == 1].sum() if abs(code) < 100 else 0
+        is_spike = len(nearest_counts) == _NEIGHBOURS and count > _SPIKE * max(nearest_counts.max(), adjacent_count)
 
-        gap = _measure_gap(code, values, others)
-        is_far = gap >= np.ptp(others)
-        is_only_negative = code < 0 <= others[0]
-        is_frequent = count > max(nearest.max(), 0 if abs(code) > 100 else _BY_CHANCE)
+        gap = _measure_gap(code, values, ordinary_values)
+        # A code that a gap separates from the ordinary values needs one more sign of these three.
+        is_far = gap >= np.ptp(ordinary_values)
+        is_only_negative = code < 0 <= ordinary_values[0]
+        is_frequent = count > max(nearest_counts.max(), 0 if abs(code) > 100 else _BY_CHANCE)
         if is_spike or (gap > _STEP and (is_far or is_only_negative or is_frequent)):
-            found.append(code)
-    return found
+            suspected_codes.append(code)
+    return suspected_codes
 
 
 def _find_remote_codes(values: npt.NDArray[np.float64], counts: npt.NDArray[np.intp]) -> float:

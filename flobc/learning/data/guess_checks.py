@@ -19,7 +19,7 @@ from flobc.learning.data.csv_tables import Table
 from flobc.learning.data.export_conventions import MISSING, UNKNOWN
 from flobc.learning.data.table_encoding import TableEncoding, describe_numbers_as_classes
 
-_MANY = 0.2
+_MAX_DISCARDED_SHARE = 0.2
 """The share of a column's cells that a guess may discard. Files that differ by as much also get a warning."""
 _QUANTITY = re.compile(
     r"[<>=≤≥~ ]*[+-]?\d(?:[\d.,]|[\s']\d{3})*(\s*[^\d\s]*\d?)"
@@ -46,11 +46,13 @@ def list_questions(whole: Table, included: Table, guessed: TableEncoding) -> lis
     questions = list(_ask_about_codes(label.column, whole, [text for text, _ in label.limits]))
     questions += describe_numbers_as_classes(included, label)
 
-    unknown = [cell for cell in whole.columns[label.name] if cell.lower() in UNKNOWN and cell.lower() not in MISSING]
-    if label.classes and len(unknown) > _MANY * len(whole):
+    unknown_cells = [
+        cell for cell in whole.columns[label.name] if cell.lower() in UNKNOWN and cell.lower() not in MISSING
+    ]
+    if label.classes and len(unknown_cells) > _MAX_DISCARDED_SHARE * len(whole):
         questions.append(
-            f"{len(unknown)} of {len(whole)} rows have a {label.name} such as {unknown[0]!r}; is it missing, as "
-            "guessed, or a class?"
+            f"{len(unknown_cells)} of {len(whole)} rows have a {label.name} such as {unknown_cells[0]!r}; is it "
+            "missing, as guessed, or a class?"
         )
 
     for column in guessed.columns:
@@ -75,6 +77,7 @@ def require_no_questions(questions: Sequence[str]) -> None:
 
 
 def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Iterator[str]:
+    """Yield one question about a column's guessed missing codes, and one about the first of ``limits``, if any."""
     cells = table.columns[column.name]
     if column.missing:
         is_missing = mark_declared_missing(column, table)
@@ -94,17 +97,20 @@ def _ask_about_codes(column: Column, table: Table, limits: Sequence[str]) -> Ite
 
 
 def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
+    """Yield a question if a column of texts looks like quantities, or if its frequent values leave out many rows."""
     counts = Counter(filter(None, read_categories(column, table)))
-    units = {}
+    unit_by_cell = {}
     for cell in counts:
         match = _QUANTITY.fullmatch(cell)
         if match:
-            units[cell] = match[1]
-    has_quantities = len(units) >= max(_FEWEST_QUANTITIES, len(counts) / 2) and len(set(units.values())) <= _MOST_UNITS
+            unit_by_cell[cell] = match[1]
+    has_quantities = (
+        len(unit_by_cell) >= max(_FEWEST_QUANTITIES, len(counts) / 2) and len(set(unit_by_cell.values())) <= _MOST_UNITS
+    )
 
     # As the example, prefer a cell that is not even a quantity with a unit.
-    unread = [cell for cell in counts if not _PLAIN.fullmatch(cell)]
-    example = min(unread, key=lambda cell: cell in units, default=None)
+    unparsed_cells = [cell for cell in counts if not _PLAIN.fullmatch(cell)]
+    example = min(unparsed_cells, key=lambda cell: cell in unit_by_cell, default=None)
     if has_quantities and example is not None:
         yield (
             f"The column {column.name!r} of {table.name} looks like numbers or dates, but has cells such as "
@@ -112,10 +118,10 @@ def _ask_about_texts(column: Column, table: Table) -> Iterator[str]:
         )
         return
 
-    ignored = sum(count for value, count in counts.items() if value not in column.values)
-    if len(column.values) == MAX_VALUES and ignored > _MANY * len(table):
+    num_ignored = sum(count for value, count in counts.items() if value not in column.values)
+    if len(column.values) == MAX_VALUES and num_ignored > _MAX_DISCARDED_SHARE * len(table):
         yield (
             f"The column {column.name!r} of {table.name} has {len(counts)} different values, and the {MAX_VALUES} most "
-            f"frequent ones leave out {ignored} of {len(table)} rows; is it a category, as guessed, or one for --drop "
-            "or --group-by?"
+            f"frequent ones leave out {num_ignored} of {len(table)} rows; is it a category, as guessed, or one for "
+            "--drop or --group-by?"
         )

@@ -103,11 +103,11 @@ def describe_changes(images: Sequence[ImageHeader], shape: Sequence[int]) -> lis
     """Return a note on how many images lose something when they get the ``shape`` (channels, height, width)."""
     channels, height, width = shape[-3:]
     counts = {
-        f"scaled down to {width}x{height} pixels": sum(min(each.size) > min(width, height) for each in images),
-        "cut or stretched to fit": sum(each.size[0] * height != each.size[1] * width for each in images),
-        "reduced to 8 bits": sum(each.mode.startswith(("I", "F")) for each in images),
-        "turned grey": sum(each.is_coloured and channels == 1 for each in images),
-        "cut to their first frame": sum(each.has_frames for each in images),
+        f"scaled down to {width}x{height} pixels": sum(min(image.size) > min(width, height) for image in images),
+        "cut or stretched to fit": sum(image.size[0] * height != image.size[1] * width for image in images),
+        "reduced to 8 bits": sum(image.mode.startswith(("I", "F")) for image in images),
+        "turned grey": sum(image.is_coloured and channels == 1 for image in images),
+        "cut to their first frame": sum(image.has_frames for image in images),
     }
 
     changes = ", ".join(f"{count} {change}" for change, count in counts.items() if count)

@@ -54,13 +54,13 @@ def list_folder(folder: Path, partition_by: str = "") -> list[ImageFile]:
             f"use --partition-by {BY_FOLDER}."
         )
 
-    listed = []
+    all_images = []
     for site in _list_folders(folder):
         images = [replace(image, site=site.name) for image in _list_by_class(site)]
         if not images:
             raise DataError(f"The site {site} has no folder of images for each class; leave out --partition-by.")
-        listed += images
-    return listed
+        all_images += images
+    return all_images
 
 
 def _list_by_class(folder: Path) -> Iterator[ImageFile]:
@@ -74,28 +74,29 @@ def _list_by_class(folder: Path) -> Iterator[ImageFile]:
 def _find_parts(folder: Path) -> dict[Path, str]:
     """Return the folders that hold the folders of the classes, each with the part that it is."""
     parts = {}
-    for each in _list_folders(folder):
-        named = {PARTS[word] for word in re.findall("[a-z]+", each.name.lower()) if word in PARTS}
-        if len(named) == 1:
-            parts[each] = named.pop()
+    for subfolder in _list_folders(folder):
+        named_parts = {PARTS[word] for word in re.findall("[a-z]+", subfolder.name.lower()) if word in PARTS}
+        if len(named_parts) == 1:
+            parts[subfolder] = named_parts.pop()
 
-    is_class = len(parts) == 1 and not _list_folders(*parts)  # such as trains among other vehicles
+    # A single folder named "train" without subfolders is a class, such as trains among other vehicles.
+    is_class = len(parts) == 1 and not _list_folders(*parts)
     return parts if "train" in parts.values() and not is_class else {folder: "train"}
 
 
-def require_same_classes(listed: Sequence[ImageFile]) -> None:
+def require_same_classes(images: Sequence[ImageFile]) -> None:
     """Check that no class is spelt in two ways, or lacks images for training.
 
     Raises:
         DataError: A class has two spellings, or occurs only in validation or test.
     """
-    firsts = {image.label: image for image in reversed(listed)}
+    first_image_by_class = {image.label: image for image in reversed(images)}
     places = defaultdict(set)
-    for image in listed:
+    for image in images:
         places[image.label].add((image.site, image.part))
 
     spellings: dict[str, ImageFile] = {}
-    for label, image in sorted(firsts.items()):
+    for label, image in sorted(first_image_by_class.items()):
         other = spellings.setdefault(re.sub("[ _-]", "", label.casefold()), image)
         if places[label].isdisjoint(places[other.label]):  # within one folder, a and A are meant as two classes
             raise DataError(
@@ -103,13 +104,13 @@ def require_same_classes(listed: Sequence[ImageFile]) -> None:
                 "spelling."
             )
 
-    trained = sorted({image.label for image in listed if PARTS.get(image.part, "train") == "train"})
-    untrained = firsts.keys() - set(trained)
-    if untrained:
-        label = min(untrained)
+    trained_classes = sorted({image.label for image in images if PARTS.get(image.part, "train") == "train"})
+    untrained_classes = first_image_by_class.keys() - set(trained_classes)
+    if untrained_classes:
+        label = min(untrained_classes)
         raise DataError(
-            f"The image {firsts[label].name} has the class {label!r}, but the training data has only "
-            f"{', '.join(trained[:10])}; use the same classes in all parts."
+            f"The image {first_image_by_class[label].name} has the class {label!r}, but the training data has only "
+            f"{', '.join(trained_classes[:10])}; use the same classes in all parts."
         )
 
 
@@ -118,12 +119,13 @@ def list_image_warnings(folder: Path, listed: Sequence[ImageFile]) -> list[str]:
     return [*_describe_unread_files(folder, listed), *_describe_site_like_classes(folder, listed)]
 
 
-def _describe_unread_files(folder: Path, listed: Sequence[ImageFile]) -> Iterator[str]:
-    used = {image.source for image in listed}
+def _describe_unread_files(folder: Path, images: Sequence[ImageFile]) -> Iterator[str]:
+    """Yield warnings about files that are not read: images outside the folders of the classes, and other formats."""
+    read_files = {image.source for image in images}
     left_out = [
         file
         for file in sorted(folder.rglob("*"))
-        if file not in used and file.suffix.lower() not in _DESCRIPTIONS and _is_visible(file, folder)
+        if file not in read_files and file.suffix.lower() not in _DESCRIPTIONS and _is_visible(file, folder)
     ]
 
     files_by_reason = {
@@ -135,18 +137,20 @@ def _describe_unread_files(folder: Path, listed: Sequence[ImageFile]) -> Iterato
             yield f"{len(files)} of the files are left out, such as {files[0]}, because {reason}."
 
 
-def _describe_site_like_classes(folder: Path, listed: Sequence[ImageFile]) -> Iterator[str]:
-    classes = sorted({image.label for image in listed})
-    inner: Counter[str] = Counter()
+def _describe_site_like_classes(folder: Path, images: Sequence[ImageFile]) -> Iterator[str]:
+    """Yield a warning if the folders of several classes have subfolders of the same names, as folders of sites do."""
+    classes = sorted({image.label for image in images})
+    subfolder_counts: Counter[str] = Counter()
     for name in classes:
         if (folder / name).is_dir():
-            inner.update(each.name for each in _list_folders(folder / name))
+            subfolder_counts.update(subfolder.name for subfolder in _list_folders(folder / name))
 
-    shared = [name for name, count in inner.items() if count > 1]
-    if len(shared) > 1 and not any(image.site for image in listed):
+    shared_names = [name for name, count in subfolder_counts.items() if count > 1]
+    if len(shared_names) > 1 and not any(image.site for image in images):
         yield (
             f"The model learns to tell {', '.join(classes[:3])} apart, but several of these folders hold the folders "
-            f"{', '.join(shared[:3])}. If the outer folders are sites and not classes, add --partition-by {BY_FOLDER}."
+            f"{', '.join(shared_names[:3])}. If the outer folders are sites and not classes, add --partition-by "
+            f"{BY_FOLDER}."
         )
 
 

@@ -98,12 +98,12 @@ _OTHER_DATA = re.compile(
     re.IGNORECASE,
 )
 _ABOUT_DATA = re.compile(r"readme|licen[cs]e|requirements", re.IGNORECASE)
-_SHARD = re.compile(r"-\d+-of-\d+")
+_SHARD_SUFFIX = re.compile(r"-\d+-of-\d+")
 UNBALANCED = 0.8
 """If a class has a larger share of the examples, the accuracy alone says little."""
-_HELD_BACK = 0.2
+_HELD_BACK_SHARE = 0.2
 """Share of the examples for the validators, and again for the test."""
-_PIXELS = {"mean": 0.5, "scale": 0.25}
+_PIXEL_ENCODING = {"mean": 0.5, "scale": 0.25}
 """Constants, so that parties with different images encode theirs in the same way."""
 _PIXELS_IN_MEMORY = 1 << 23
 """This many values take 32 MiB, which hardly shows beside torch. Larger folders are read for each batch."""
@@ -232,25 +232,25 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
     if chat_files:
         return _load_chats(path, chat_files, data_options)
 
-    left_out: list[str] = []
-    pictures = _list_pictures(path, data_options, left_out.append)
+    left_out_notes: list[str] = []
+    pictures = _list_pictures(path, data_options, left_out_notes.append)
     if pictures is not None:
         _require_no_table_options(path, data_options)
         data = _load_pictures(path, pictures, data_options)
-        return replace(data, notes=(*data.notes, *left_out))
+        return replace(data, notes=(*data.notes, *left_out_notes))
 
     if is_arrow(path):
-        table, given = build_table(path.name, read_arrow(path))
-        return _load_table(table, data_options, given=given)
+        table, given_parts = build_table(path.name, read_arrow(path))
+        return _load_table(table, data_options, given_parts=given_parts)
 
     files = list_files(path)
-    kinds = sorted({file.suffix.lower() for file in files})
-    if len(kinds) > 1:
-        raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
-    if kinds[0] == ".npz":
+    suffixes = sorted({file.suffix.lower() for file in files})
+    if len(suffixes) > 1:
+        raise DataError(f"{path} holds both {' and '.join(suffixes)} files; keep one kind.")
+    if suffixes[0] == ".npz":
         _require_array_options(path, data_options)
         return _load_arrays(path.name, files, data_options.encoding)
-    if kinds[0] in TABLES:
+    if suffixes[0] in TABLES:
         return _load_table_files(path, files, data_options)
     raise DataError(
         f"Cannot read {path}: expected {', '.join(TABLES)}, .npz, {CHAT_FILE} or a folder. Save a table as .csv, "
@@ -276,9 +276,12 @@ def _load_table_files(path: Path, files: Sequence[Path], data_options: DataOptio
 
     table = join_tables(path.name, tables)
     parts = [_find_part(file) for file in files]
-    if "train" not in parts or "" in parts:
+    are_named_as_parts = "train" in parts and "" not in parts
+    if not are_named_as_parts:
         return _load_table(table, data_options, by_file=True)
-    return _load_table(table, data_options, given=np.repeat(parts, [len(each) for each in tables]))
+
+    rows_per_file = [len(file_table) for file_table in tables]
+    return _load_table(table, data_options, given_parts=np.repeat(parts, rows_per_file))
 
 
 def _list_pictures(
@@ -292,7 +295,7 @@ def _list_pictures(
             raise DataError(f"The images in {path.name} cannot be divided by a column; leave out --partition-by.")
         return _list_dataset_pictures(path, sources, data_options.label, note)
 
-    # Hugging Face's folders of images often have a table with this name.
+    # A folder of images has no tables, except for the one named "metadata" that Hugging Face's folders often have.
     is_folder = path.is_dir() and not is_arrow(path) and all(file.stem == "metadata" for file in files)
     if not is_folder or (files and not any(map(is_picture, path.rglob("*")))):
         return None
@@ -309,9 +312,9 @@ def _list_dataset_pictures(
         parts += [replace(table, part=named_part or table.part) for table in read_arrow(source)]
 
     pictures = list_arrow_pictures(parts, label)
-    missing = sum(len(part.columns[min(part.images)]) for part in parts) - len(pictures)
-    if missing:
-        note(f"left out: {missing} rows without an image or a class")
+    num_left_out = sum(len(part.columns[min(part.images)]) for part in parts) - len(pictures)
+    if num_left_out:
+        note(f"left out: {num_left_out} rows without an image or a class")
     return pictures
 
 
@@ -320,10 +323,11 @@ def _find_part(file: Path) -> str:
 
     Hugging Face's hub names files such as ``train-00000-of-00002.parquet``.
     """
-    return PARTS.get(_SHARD.sub("", file.stem).lower(), "")
+    return PARTS.get(_SHARD_SUFFIX.sub("", file.stem).lower(), "")
 
 
 def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
+    """Check that the user gave no schema, model or option that needs a table, because this data is not one."""
     if data_options.encoding is not None and data_options.encoding.get("format") != ARRAYS:
         raise DataError(f"{path.name} is not a table, but the model was trained on one; give it a table.")
     if data_options.schema is not None:
@@ -387,13 +391,13 @@ def list_files(path: Path) -> list[Path]:
     if not path.is_dir():
         return [path]
 
-    visible = list_visible(path)
-    files = [each for each in visible if each.suffix.lower() in (*TABLES, ".npz")]
+    entries = list_visible(path)
+    files = [entry for entry in entries if entry.suffix.lower() in (*TABLES, ".npz")]
     if files:
         return files
 
-    chats = [each for each in visible if each.suffix.lower() == CHAT_FILE]
-    # Beside images, JSON lines describe them.
+    chats = [entry for entry in entries if entry.suffix.lower() == CHAT_FILE]
+    # In a folder with images, JSON lines are descriptions of the images, not chats.
     return chats if chats and not any(map(is_picture, path.rglob("*"))) else []
 
 
@@ -411,23 +415,26 @@ def _load_chats(path: Path, files: Sequence[Path], data_options: DataOptions) ->
     lines = read_chats(files)
 
     # The files are either the parts of the data, or its sites.
-    parts = {file.stem: _find_part(file) for file in files}
-    is_divided = "train" in parts.values() and all(parts.values())
-    given = np.array([parts[line.file] for line in lines]) if is_divided else None
+    part_by_file = {file.stem: _find_part(file) for file in files}
+    is_divided = "train" in part_by_file.values() and all(part_by_file.values())
+    given_parts = np.array([part_by_file[line.file] for line in lines]) if is_divided else None
     groups = np.array([line.file for line in lines]) if path.is_dir() and not is_divided else None
     if data_options.partition_by:
         groups = np.array(read_field(lines, data_options.partition_by))
 
     labels = np.zeros(len(lines), np.int64)
-    firsts, persons = _group_chats(lines, data_options.group_by)
-    if given is not None and (given != given[firsts][persons]).any():
+    first_chats, persons = _group_chats(lines, data_options.group_by)
+    # Persons are divided instead of chats. Each person's first chat stands for the others, which must be in its part.
+    if given_parts is not None and (given_parts != given_parts[first_chats][persons]).any():
         raise DataError(f"{path.name} has a {data_options.group_by} in several parts; keep each in one file.")
-    rows = list_rows(persons, divide(labels[firsts], _select(groups, firsts), _select(given, firsts)))
+    rows = list_rows(
+        persons, divide(labels[first_chats], _select(groups, first_chats), _select(given_parts, first_chats))
+    )
 
     notes = [f"{path.name}: {len(lines)} chats; loss and accuracy are those of the answers' tokens"]
-    plain = sum(line.chat.is_plain for line in lines)
-    if plain:
-        notes.append(f"{plain} prompts and completions are plain texts, which get no chat template")
+    num_plain = sum(line.chat.is_plain for line in lines)
+    if num_plain:
+        notes.append(f"{num_plain} prompts and completions are plain texts, which get no chat template")
 
     examples = Examples(np.arange(len(lines)), labels)
     return LoadedData(
@@ -477,19 +484,19 @@ def split_chats(
     require_new(out)
     lines = read_chats([source])
 
-    chosen, persons = _group_chats(lines, data_options.group_by)
-    groups = np.array(read_field(lines, data_options.partition_by))[chosen] if data_options.partition_by else None
-    shards = list_rows(persons, assign_indices(np.zeros(len(chosen), np.int64), parties, scheme, seed, groups))
+    first_chats, persons = _group_chats(lines, data_options.group_by)
+    groups = np.array(read_field(lines, data_options.partition_by))[first_chats] if data_options.partition_by else None
+    shards = list_rows(persons, assign_indices(np.zeros(len(first_chats), np.int64), parties, scheme, seed, groups))
 
     files = []
-    with new_directory(out) as partial:
+    with new_directory(out) as temporary_folder:
         for number, rows in enumerate(shards, 1):
             content = "".join(f"{lines[row].text}\n" for row in rows).encode()
             files.append(PartyFile(f"party-{number}{CHAT_FILE}", len(rows), sha256(content).hexdigest()))
-            (partial / files[-1].file).write_bytes(content)
+            (temporary_folder / files[-1].file).write_bytes(content)
 
         manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
-        write_manifest(manifest, partial)
+        write_manifest(manifest, temporary_folder)
     return manifest
 
 
@@ -503,7 +510,7 @@ def describe_left_out(path: Path) -> list[str]:
     if not path.is_dir() or not files:
         return []
 
-    names = [each.name for each in list_visible(path) if each not in files and _looks_like_data(each)]
+    names = [entry.name for entry in list_visible(path) if entry not in files and _looks_like_data(entry)]
     if not names:
         return []
     return [
@@ -513,6 +520,7 @@ def describe_left_out(path: Path) -> list[str]:
 
 
 def _looks_like_data(path: Path) -> bool:
+    """Return whether a file or folder seems to hold data. A README, a licence and FLoBC's own JSON files do not."""
     try:
         if path.is_dir():
             return bool(list_files(path))
@@ -543,17 +551,25 @@ class _Cohort:
 
     Attributes:
         whole: All rows, as they were read.
-        table: The rows of the cohort.
+        all_groups: The site of each row of ``whole``, if there are sites.
+        eligible_table: The rows that meet the criteria, with or without a label.
+        eligible_rows: Their indices in ``whole``.
+        table: The N rows of the cohort.
+        included_rows: Their indices in ``whole``.
         labels: Their class numbers or targets, of shape (N,).
         groups: Their sites, if there are sites.
-        given: The part that the files prescribe for each, if they do.
+        given_parts: The part that the files prescribe for each of them, if they do.
     """
 
     whole: Table
+    all_groups: Names | None
+    eligible_table: Table
+    eligible_rows: Indices
     table: Table
+    included_rows: Indices
     labels: npt.NDArray[Any]
     groups: Names | None
-    given: Names | None
+    given_parts: Names | None
 
 
 class _Division(NamedTuple):
@@ -565,82 +581,157 @@ class _Division(NamedTuple):
 
 
 def _load_table(
-    whole: Table, data_options: DataOptions, *, by_file: bool = False, given: Names | None = None
+    whole: Table, data_options: DataOptions, *, by_file: bool = False, given_parts: Names | None = None
 ) -> LoadedData:
-    """Choose, divide and encode the rows. With ``by_file`` each file is a site, and ``given`` has each row's part."""
+    """Choose the usable rows of a table, divide them into training, validation and test, and encode them.
+
+    Args:
+        whole: All rows, as they were read.
+        data_options: What the user says about the data.
+        by_file: Whether each file is a site, unless ``--partition-by`` names a column of sites.
+        given_parts: The part that the files prescribe for each row, or None if the rows may be divided freely.
+    """
     if data_options.size:
         raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
 
-    schema = _find_schema(whole, data_options)
-    known = schema or _guess_outcome(whole, data_options)
-    eligible, eligible_rows = select_eligible(whole, data_options.where, known)
-    table, labelled = drop_unlabelled(eligible, known.label, known.time)
-    included_rows = np.array(eligible_rows)[labelled]
-
-    all_groups = _find_groups(whole, data_options.partition_by)
-    if all_groups is None and by_file:
-        all_groups = np.array(whole.files)
-    excluded = _list_excluded(table, known.label.name, data_options, schema)
-
-    # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
-    labels = TableEncoding(known.label, ()).encode_labels(table)
-    cohort = _Cohort(whole, table, labels, _select(all_groups, included_rows), _select(given, included_rows))
-    group_by, warnings = _choose_grouping(table, data_options.group_by, schema)
-    options = replace(
-        data_options,
-        label=known.label.name,
-        group_by=group_by,
-        split_by=data_options.split_by or (schema.split_by if schema else ""),
-        time=known.time.name if known.time else "",
+    # Which rows are usable depends on the label and the criteria. Without a schema, only their columns are guessed now.
+    given_schema = _find_schema(whole, data_options)
+    outcome_schema = given_schema or _guess_outcome(whole, data_options)
+    cohort, excluded_columns = _select_cohort(
+        whole, data_options, outcome_schema, given_schema, by_file=by_file, given_parts=given_parts
     )
+
+    options, grouping_warnings = _complete_options(cohort.table, data_options, outcome_schema, given_schema)
     division = _divide_table(cohort, options)
-    training = table.select(division.rows[0].tolist())
+    training = cohort.table.select(division.rows[0].tolist())
 
-    if schema is None:
-        schema, doubts = _guess_schema(cohort, division, training, known, options, excluded)
+    if given_schema is None:
+        schema, schema_warnings = _guess_schema(cohort, division, training, outcome_schema, options, excluded_columns)
     else:
-        schema, doubts = _apply_schema(cohort, training, schema, options)
-    parts = [schema.encode_examples(table.select(rows.tolist())) for rows in division.rows]
+        schema, schema_warnings = _apply_schema(cohort, training, given_schema, options)
+    parts = [schema.encode_examples(cohort.table.select(rows.tolist())) for rows in division.rows]
 
-    notes = [*_describe_table(eligible, table, schema, labels), *schema.describe_changes(table), *division.notes]
-    if options.where:
-        notes.append(f"left out: {len(whole) - len(eligible)} rows that do not have {' and '.join(options.where)}")
-    warnings += division.warnings + doubts + _describe_emptied_groups(all_groups, cohort.groups, options.label)
+    notes = _list_table_notes(cohort, schema, division, options.where)
+    site_warnings = _describe_emptied_groups(cohort.all_groups, cohort.groups, options.label)
 
     return LoadedData(
         splits=build_splits(parts, division.rows, cohort.groups),
         encoding=schema.to_json(),
         notes=tuple(notes),
-        warnings=tuple(warnings),
+        warnings=(*grouping_warnings, *division.warnings, *schema_warnings, *site_warnings),
         training=training,
         rows=TableRows(
             whole=whole,
-            eligible=np.array(eligible_rows),
-            parts=tuple(included_rows[rows] for rows in division.rows),
-            groups=all_groups,
+            eligible=cohort.eligible_rows,
+            parts=tuple(cohort.included_rows[rows] for rows in division.rows),
+            groups=cohort.all_groups,
             where=options.where,
             split_by=options.split_by,
         ),
     )
 
 
+def _select_cohort(
+    whole: Table,
+    options: DataOptions,
+    outcome_schema: TableEncoding,
+    given_schema: TableEncoding | None,
+    *,
+    by_file: bool,
+    given_parts: Names | None,
+) -> tuple[_Cohort, dict[str, str]]:
+    """Return the rows that meet the criteria and have a label, and the columns that the model must not get.
+
+    Args:
+        whole: All rows, as they were read.
+        options: What the user says about the data.
+        outcome_schema: An encoding of at least the label, its time, and the columns that the criteria read.
+        given_schema: The encoding that a schema or an existing model prescribes, if any.
+        by_file: Whether each file is a site, unless ``--partition-by`` names a column of sites.
+        given_parts: The part that the files prescribe for each row of ``whole``, if they do.
+
+    Returns:
+        The cohort, and the reason for each excluded column by its name.
+    """
+    eligible_table, eligible_rows = select_eligible(whole, options.where, outcome_schema)
+    table, labelled_rows = drop_unlabelled(eligible_table, outcome_schema.label, outcome_schema.time)
+    included_rows = np.array(eligible_rows)[labelled_rows]
+
+    all_groups = _find_groups(whole, options.partition_by)
+    if all_groups is None and by_file:
+        all_groups = np.array(whole.files)
+    excluded_columns = _list_excluded(table, outcome_schema.label.name, options, given_schema)
+
+    # Only the labels are needed to divide the rows. The other columns are encoded later, from training rows alone.
+    labels = TableEncoding(outcome_schema.label, columns=()).encode_labels(table)
+    cohort = _Cohort(
+        whole=whole,
+        all_groups=all_groups,
+        eligible_table=eligible_table,
+        eligible_rows=np.array(eligible_rows),
+        table=table,
+        included_rows=included_rows,
+        labels=labels,
+        groups=_select(all_groups, included_rows),
+        given_parts=_select(given_parts, included_rows),
+    )
+    return cohort, excluded_columns
+
+
+def _complete_options(
+    table: Table, options: DataOptions, outcome_schema: TableEncoding, given_schema: TableEncoding | None
+) -> tuple[DataOptions, list[str]]:
+    """Fill in the label, time, grouping and split that the schemas imply. Also return warnings about the grouping."""
+    group_by, warnings = _choose_grouping(table, options.group_by, given_schema)
+    completed_options = replace(
+        options,
+        label=outcome_schema.label.name,
+        group_by=group_by,
+        split_by=options.split_by or (given_schema.split_by if given_schema else ""),
+        time=outcome_schema.time.name if outcome_schema.time else "",
+    )
+    return completed_options, warnings
+
+
+def _list_table_notes(cohort: _Cohort, schema: TableEncoding, division: _Division, where: Sequence[str]) -> list[str]:
+    """Return sentences on how a table was read, encoded and divided, and how many rows the criteria left out."""
+    notes = [
+        *_describe_table(cohort.eligible_table, cohort.table, schema, cohort.labels),
+        *schema.describe_changes(cohort.table),
+        *division.notes,
+    ]
+    if where:
+        num_ineligible = len(cohort.whole) - len(cohort.eligible_table)
+        notes.append(f"left out: {num_ineligible} rows that do not have {' and '.join(where)}")
+    return notes
+
+
 def _guess_schema(
     cohort: _Cohort,
     division: _Division,
     training: Table,
-    known: TableEncoding,
+    outcome_schema: TableEncoding,
     options: DataOptions,
     excluded: Mapping[str, str],
 ) -> tuple[TableEncoding, list[str]]:
-    """Return the encoding that the cells suggest, fitted to the training rows, and warnings."""
-    table = cohort.table
-    require_same_spelling(table, known.label, cohort.labels)
-    if cohort.given is not None:
-        train_rows, *other_rows = division.rows
-        require_trained_classes(table, known.label, cohort.labels, train_rows, other_rows)
+    """Return the encoding that the cells suggest, fitted to the training rows, and warnings.
 
-    columns = _guess_columns(table, known, options, excluded)
-    schema = replace(fit_encoding(known.label, columns, training), split_by=options.split_by)
+    Args:
+        cohort: The usable rows.
+        division: Which of them are for training, validation and test.
+        training: The rows for training.
+        outcome_schema: The encoding of the label, its time and the criteria's columns, which chose the cohort.
+        options: What the user says about the data. Unless this is a draft, a doubtful guess raises DataError.
+        excluded: The columns that the model must not get, each with the reason.
+    """
+    table = cohort.table
+    require_same_spelling(table, outcome_schema.label, cohort.labels)
+    if cohort.given_parts is not None:
+        train_rows, *other_rows = division.rows
+        require_trained_classes(table, outcome_schema.label, cohort.labels, train_rows, other_rows)
+
+    columns = _guess_columns(table, outcome_schema, options, excluded)
+    schema = replace(fit_encoding(outcome_schema.label, columns, training), split_by=options.split_by)
 
     questions = list_questions(cohort.whole, table, schema)
     if not options.is_draft:
@@ -659,7 +750,8 @@ def _apply_schema(
 
     origin = "the schema" if options.schema else "the model's first data"
     warnings = compare_with_schema(cohort.table, schema, origin)
-    if warnings and is_fitted_to(schema, training):  # it was made from these files, so compare them with each other
+    # If the schema was made from these very files, it is no independent reference. So compare them with each other.
+    if warnings and is_fitted_to(schema, training):
         warnings = compare_files(cohort.table, schema, cohort.labels)
     return schema, warnings + describe_suspected_codes(cohort.table, schema, options.where)
 
@@ -677,16 +769,16 @@ def _describe_emptied_groups(all_groups: Names | None, groups: Names | None, lab
 
 def _guess_outcome(whole: Table, options: DataOptions) -> TableEncoding:
     """Return the part of a schema that decides which rows are included: the label, its time, and what criteria read."""
-    name = options.label or ("label" if "label" in whole.columns else "")
+    label_name = options.label or ("label" if "label" in whole.columns else "")
     columns = {column.name: column for column in guess_compared_columns(whole, options.where)}
     if options.time:
-        columns[options.time] = _guess_time_column(whole, name, options)
-    known = TableEncoding(Label(""), tuple(columns.values()))
+        columns[options.time] = _guess_time_column(whole, label_name, options)
+    criteria_schema = TableEncoding(Label(""), tuple(columns.values()))
 
-    eligible, _ = select_eligible(whole, options.where, known)
-    label = guess_label(eligible, name, is_partial=options.is_partial)
+    eligible_table, _ = select_eligible(whole, options.where, criteria_schema)
+    label = guess_label(eligible_table, label_name, is_partial=options.is_partial)
     label = choose_event(label, options.event, has_time=bool(options.time), is_partial=options.is_partial)
-    return replace(known, label=label)
+    return replace(criteria_schema, label=label)
 
 
 def _guess_time_column(whole: Table, label: str, options: DataOptions) -> Column:
@@ -698,33 +790,43 @@ def _guess_time_column(whole: Table, label: str, options: DataOptions) -> Column
     if options.time in (label, options.partition_by) or options.text is not None:
         raise DataError("--time needs a column of its own, and a model that is not pretrained; correct it.")
 
-    written = recognise_kind(whole, options.time)
-    if written.kind == "date":
+    guessed_column = recognise_kind(whole, options.time)
+    if guessed_column.kind == "date":
         raise DataError(f"The column {options.time!r} has dates; give --time a duration, such as days since entry.")
 
-    time = Column(options.time, "time", format=HOURS if written.format == HOURS else "")
-    return guess_codes(time, whole)
+    time_column = Column(options.time, "time", format=HOURS if guessed_column.format == HOURS else "")
+    return guess_codes(time_column, whole)
 
 
 def _guess_columns(
-    table: Table, known: TableEncoding, options: DataOptions, excluded: Mapping[str, str]
+    table: Table, outcome_schema: TableEncoding, options: DataOptions, excluded: Mapping[str, str]
 ) -> list[Column]:
-    """Return what each column holds. It keeps the codes that are ``known``, so that a schema includes the same rows."""
-    name = known.label.name
-    unused = {options.partition_by: "says whose data it is", **excluded}
-    text = options.text
-    guessed = recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
+    """Guess the kind of each column except the label.
 
-    columns = {column.name: column for column in guessed}
-    for first in known.columns:
-        if first.kind == "time":
-            columns[first.name] = first
-        elif first.name in columns:
-            column = columns[first.name]
+    ``outcome_schema`` has the columns with which the rows were chosen. They keep their missing codes and limits, so
+    that the finished schema chooses the same rows again.
+    """
+    label_name = outcome_schema.label.name
+    unused_reasons = {options.partition_by: "says whose data it is", **excluded}
+    text = options.text
+    guessed_columns = (
+        recognise_columns(table, label_name, unused_reasons)
+        if text is None
+        else choose_text_column(table, label_name, unused_reasons, text)
+    )
+
+    columns = {column.name: column for column in guessed_columns}
+    for outcome_column in outcome_schema.columns:
+        if outcome_column.kind == "time":
+            columns[outcome_column.name] = outcome_column
+        elif outcome_column.name in columns:
+            column = columns[outcome_column.name]
             # Criteria can leave so few different ages that they look like codes.
-            base = first if column.kind == "category" and first.kind == "number" else column
-            missing = tuple(dict.fromkeys((*first.missing, *column.missing)))
-            columns[first.name] = replace(base, missing=missing, limits=first.limits or column.limits)
+            base_column = outcome_column if column.kind == "category" and outcome_column.kind == "number" else column
+            missing = tuple(dict.fromkeys((*outcome_column.missing, *column.missing)))
+            columns[outcome_column.name] = replace(
+                base_column, missing=missing, limits=outcome_column.limits or column.limits
+            )
     return list(columns.values())
 
 
@@ -734,29 +836,32 @@ def _divide_table(cohort: _Cohort, options: DataOptions) -> _Division:
     notes = []
     warnings = []
     if options.split_by:
-        rows, periods = _divide_periods(table, options, cohort.given)
-        notes.append(periods)
+        rows, periods_note = _divide_periods(table, options, cohort.given_parts)
+        notes.append(periods_note)
         warnings += _describe_late_groups(cohort.groups, rows[0])
     elif options.group_by:
         rows = _divide_persons(cohort, options.group_by)
     else:
-        rows = divide(cohort.labels, cohort.groups, cohort.given)
+        rows = divide(cohort.labels, cohort.groups, cohort.given_parts)
     if options.time:
         rows = list(map(shuffle_for_survival, rows))
 
-    others = [column for column in table.columns if column not in (options.label, options.time, options.partition_by)]
+    other_columns = [
+        column for column in table.columns if column not in (options.label, options.time, options.partition_by)
+    ]
     if options.group_by:
         persons = number_persons(table, options.group_by)
-        train, validation, test = (len(np.unique(persons[part])) for part in rows)
-        sizes = f"{train} in training, {validation} in validation, {test} in the test"
+        num_train, num_validation, num_test = (len(np.unique(persons[part])) for part in rows)
+        sizes = f"{num_train} in training, {num_validation} in validation, {num_test} in the test"
         notes.append(f"each {options.group_by} is in one part: {sizes}")
     else:
-        warnings += describe_repeated_ids(table, others, cohort.labels, train=rows[0], test=rows[2])
+        warnings += describe_repeated_ids(table, other_columns, cohort.labels, train=rows[0], test=rows[2])
 
-    has_random_test = not options.split_by and (cohort.given is None or "test" not in cohort.given)
+    has_random_test = not options.split_by and (cohort.given_parts is None or "test" not in cohort.given_parts)
     if has_random_test:
+        # A warning so far is about repeated ids, which means that rows belong to persons.
         has_groups = bool(options.group_by or warnings) or cohort.groups is not None
-        warnings += describe_time_order(table, others, cohort.labels, has_groups=has_groups)
+        warnings += describe_time_order(table, other_columns, cohort.labels, has_groups=has_groups)
     return _Division(rows, notes, warnings)
 
 
@@ -776,42 +881,51 @@ def shuffle_for_survival(rows: Indices) -> Indices:
     return np.random.default_rng(0).permutation(rows)
 
 
-def _divide_periods(table: Table, options: DataOptions, given: Names | None) -> tuple[list[Indices], str]:
-    """Return the rows of each part by time, and a note. With ``group_by``, a person's first row decides."""
+def _divide_periods(table: Table, options: DataOptions, given_parts: Names | None) -> tuple[list[Indices], str]:
+    """Return the rows for training, validation and test from old to new, and a note on the three periods.
+
+    With ``--group-by``, all rows of a person count as being as old as the person's oldest row, so they stay together.
+    """
     if options.split_by in (options.label, options.time):
         raise DataError(
             f"The column {options.split_by!r} of {table.name} is the label; give --split-by another column."
         )
 
     times = read_times(table, options.split_by)
-    deciding = times
+    deciding_times = times
     if options.group_by:
         persons = number_persons(table, options.group_by)
-        if given is not None:
-            require_one_part(table, options.group_by, persons, given)
-        firsts = np.full(persons.max() + 1, np.inf)
-        np.minimum.at(firsts, persons, times)
-        deciding = firsts[persons]
+        if given_parts is not None:
+            require_one_part(table, options.group_by, persons, given_parts)
+        earliest_time_by_person = np.full(persons.max() + 1, np.inf)
+        np.minimum.at(earliest_time_by_person, persons, times)
+        deciding_times = earliest_time_by_person[persons]
 
-    rows = divide_by_time(deciding, _HELD_BACK, given)
+    rows = divide_by_time(deciding_times, _HELD_BACK_SHARE, given_parts)
     return rows, describe_periods(table, options.split_by, times, rows)
 
 
-def _choose_grouping(table: Table, asked: str, schema: TableEncoding | None) -> tuple[str, list[str]]:
-    """Return the column whose rows stay together, or an empty text, and a warning if it is not the encoding's."""
-    known = "" if schema is None else schema.group_by
-    if not known or asked == known:
-        return asked, []
+def _choose_grouping(table: Table, user_column: str, schema: TableEncoding | None) -> tuple[str, list[str]]:
+    """Return the column whose rows with equal values stay in one part, or an empty text; and a list of warnings.
 
-    origin = f"The encoding was made with --group-by {known!r}"
-    if asked:
-        return asked, [f"{origin}, but the rows are divided by {asked!r}; leave out --group-by to keep the former."]
-    if known not in table.columns:
+    The user's ``--group-by`` wins over the schema's column. There is a warning if the two differ, or if the table
+    lacks the schema's column.
+    """
+    schema_column = "" if schema is None else schema.group_by
+    if not schema_column or user_column == schema_column:
+        return user_column, []
+
+    origin = f"The encoding was made with --group-by {schema_column!r}"
+    if user_column:
+        return user_column, [
+            f"{origin}, but the rows are divided by {user_column!r}; leave out --group-by to keep the former."
+        ]
+    if schema_column not in table.columns:
         return "", [
             f"{origin}, but {table.name} has no such column, so single rows are divided. The test results may be far "
             "better than for new persons; add the column, or name another with --group-by."
         ]
-    return known, []
+    return schema_column, []
 
 
 def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
@@ -820,10 +934,10 @@ def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | Non
     if data_options.encoding is not None:
         if data_options.encoding.get("format") == ARRAYS:
             raise DataError(f"{table.name} is a table, but the model was trained on images or arrays; give it those.")
-        known = read_encoding(data_options.encoding, "The model")
-        if schema not in (None, known):
+        model_schema = read_encoding(data_options.encoding, "The model")
+        if schema not in (None, model_schema):
             raise DataError(f"The model was trained with another schema than {data_options.schema}; use its schema.")
-        schema = known
+        schema = model_schema
 
     if schema is not None and data_options.label not in ("", schema.label.name):
         raise DataError(f"The encoding predicts {schema.label.name!r}, not {data_options.label!r}; leave out --label.")
@@ -843,7 +957,7 @@ def require_same_outcome(schema: TableEncoding, event: str, time: str) -> None:
     Raises:
         DataError: The schema has another event or time.
     """
-    has_other_event = event and event not in schema.label.classes[-1:]
+    has_other_event = event and event not in schema.label.classes[-1:]  # the event is the last class
     has_other_time = time and (schema.time is None or schema.time.name != time)
     if has_other_event or has_other_time:
         raise DataError(f"The schema predicts {schema.describe_outcome()}; edit it, and leave out --event and --time.")
@@ -854,15 +968,15 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
 
     A column is refused if it does not exist, is the label, or is an input according to the schema.
     """
-    options: dict[str, str] = {}
+    option_by_column: dict[str, str] = {}
     for item in data_options.drop:
         names = [item] if item in table.columns else map(str.strip, item.split(","))  # a name may contain a comma
-        options |= dict.fromkeys(names, "--drop")
+        option_by_column |= dict.fromkeys(names, "--drop")
     if data_options.group_by:
-        options[data_options.group_by] = "--group-by"
+        option_by_column[data_options.group_by] = "--group-by"
 
     inputs = [] if schema is None else schema.inputs
-    for name, option in options.items():
+    for name, option in option_by_column.items():
         if name not in table.columns:
             raise DataError(
                 f"{table.name} has no column {name!r}{suggest(name, table.columns)} Give {option} one of: "
@@ -876,25 +990,29 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
                 f"with flobc data describe {option} {name!r}."
             )
 
-    return {name: GROUPED if option == "--group-by" else f"named by {option}" for name, option in options.items()}
+    return {
+        name: GROUPED if option == "--group-by" else f"named by {option}" for name, option in option_by_column.items()
+    }
 
 
 def _divide_persons(cohort: _Cohort, column: str) -> list[Indices]:
     """Return the rows of each part like :func:`divide`, but divide the values of ``column`` instead of rows."""
     persons = number_persons(cohort.table, column)
-    if cohort.given is not None:
-        require_one_part(cohort.table, column, persons, cohort.given)
+    if cohort.given_parts is not None:
+        require_one_part(cohort.table, column, persons, cohort.given_parts)
 
-    chosen = find_representatives(persons, cohort.labels)
-    given = _select(cohort.given, chosen)
-    free = len(chosen) if given is None else int(np.count_nonzero(given == "train"))
-    if not int(free * _HELD_BACK):
+    representatives = find_representatives(persons, cohort.labels)
+    given_parts = _select(cohort.given_parts, representatives)
+    num_free = len(representatives) if given_parts is None else int(np.count_nonzero(given_parts == "train"))
+    if int(num_free * _HELD_BACK_SHARE) == 0:  # validation and test would be empty
         raise DataError(
-            f"The column {column!r} of {cohort.table.name} has {free} different values to divide, too few to train, "
-            "validate and test; give --group-by a column with at least 5."
+            f"The column {column!r} of {cohort.table.name} has {num_free} different values to divide, too few to "
+            "train, validate and test; give --group-by a column with at least 5."
         )
 
-    return list_rows(persons, divide(cohort.labels[chosen], _select(cohort.groups, chosen), given))
+    return list_rows(
+        persons, divide(cohort.labels[representatives], _select(cohort.groups, representatives), given_parts)
+    )
 
 
 def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
@@ -910,10 +1028,12 @@ def read_schema(path: Path, *, is_draft: bool = False) -> TableEncoding:
     if is_draft:
         return schema
 
+    # A column whose kind was edited still has the entries of its former kind, and lacks those of its new kind.
     for column in schema.columns:
         has_moments = (column.mean, column.scale) != (0, 1)
         lacks_values = column.kind == "category" and not column.values and (has_moments or column.why)
-        if lacks_values or (column.kind == "number" and column.values and not has_moments):
+        lacks_moments = column.kind == "number" and column.values and not has_moments
+        if lacks_values or lacks_moments:
             raise DataError(
                 f"{path.name} has no {'values' if lacks_values else 'mean and scale'} for the {column.kind} "
                 f"{column.name!r}; add them with: flobc data describe TABLE --schema {path.name} --out NEW.json"
@@ -943,38 +1063,41 @@ def _find_groups(table: Table, column: str) -> Names | None:
     return np.array([cell or "(missing)" for cell in table.columns[column]])
 
 
-def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> Sequence[str]:
+def _describe_table(
+    eligible_table: Table, table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]
+) -> Sequence[str]:
     """Return notes on what is predicted, and on the rows and columns that the model does not get as they are."""
-    notes = _describe_prediction(whole.name, encoding, labels)
+    notes = _describe_prediction(eligible_table.name, encoding, labels)
     label = encoding.label
 
-    coded = [column.name for column in encoding.columns if _has_numbered_values(column)]
-    if coded:
-        notes.append(f"codes, not quantities: {_show_first(coded, 10)}")
+    coded_columns = [column.name for column in encoding.columns if _has_numbered_values(column)]
+    if coded_columns:
+        notes.append(f"codes, not quantities: {_show_first(coded_columns, 10)}")
 
     if label.classes and encoding.time is None:
-        share, frequent = find_most_frequent(labels)
+        share, frequent_class = find_most_frequent(labels)
         if share > UNBALANCED:
             notes.append(
-                f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
-                f"accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
+                f"{share:.1%} of the rows are {label.classes[frequent_class]!r}, so a model that always says this has "
+                f"an accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
             )
 
     if encoding.text is not None:
         notes.append(f"the model reads the column {encoding.text}")
-    if len(table) < len(whole):
-        timed = f" or {encoding.time.name}" if encoding.time else ""
-        notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}{timed}")
+    if len(table) < len(eligible_table):
+        or_time = f" or {encoding.time.name}" if encoding.time else ""
+        notes.append(f"left out: {len(eligible_table) - len(table)} rows without {label.name}{or_time}")
 
-    unused = [
+    unused_columns = [
         f"{column.name} ({column.why})" for column in encoding.columns if column.why and column.name in table.columns
     ]
-    if unused:
-        notes.append(f"not learnt from: {', '.join(unused)}")
+    if unused_columns:
+        notes.append(f"not learnt from: {', '.join(unused_columns)}")
     return notes
 
 
 def _describe_prediction(name: str, encoding: TableEncoding, labels: npt.NDArray[Any]) -> list[str]:
+    """Return notes on the number of examples and on what is predicted: survival, classes or a number."""
     label = encoding.label
     if encoding.time is not None:
         events = np.count_nonzero(labels == len(label.classes) - 1)
@@ -1022,32 +1145,36 @@ def split_table(
     """
     require_new(out)
     whole = read_any_table(source)
-    name = data_options.label or "label"
+    label_name = data_options.label or "label"
 
     # Rows with a word such as "unknown" stay, because a schema may make it a class.
-    is_number = not guess_label(whole, name).classes
-    table, _ = drop_unlabelled(whole, Label(name, () if is_number else tuple(set(whole.columns[name]))))
-    labels = TableEncoding(Label(name) if is_number else recognise_label(table, name), ()).encode_labels(table)
+    is_number = not guess_label(whole, label_name).classes
+    table, _ = drop_unlabelled(whole, Label(label_name, () if is_number else tuple(set(whole.columns[label_name]))))
+    labels = TableEncoding(Label(label_name) if is_number else recognise_label(table, label_name), ()).encode_labels(
+        table
+    )
 
     groups = _find_groups(table, data_options.partition_by)
     if data_options.group_by:
-        _list_excluded(table, name, data_options, schema=None)  # refuses a wrong column
+        _list_excluded(table, label_name, data_options, schema=None)  # refuses a wrong column
         persons = number_persons(table, data_options.group_by)
-        chosen = find_representatives(persons, labels)
-        assigned = assign_indices(labels[chosen], parties, scheme, seed, _select(groups, chosen))
-        shards = list_rows(persons, assigned)
+        representatives = find_representatives(persons, labels)
+        persons_by_party = assign_indices(
+            labels[representatives], parties, scheme, seed, _select(groups, representatives)
+        )
+        shards = list_rows(persons, persons_by_party)
     else:
         shards = assign_indices(labels, parties, scheme, seed, groups)
 
     files = []
-    with new_directory(out) as partial:
+    with new_directory(out) as temporary_folder:
         for number, rows in enumerate(shards, 1):
-            path = partial / f"party-{number}.csv"
+            path = temporary_folder / f"party-{number}.csv"
             write_table(table.select(rows.tolist()), path)
             files.append(PartyFile(path.name, len(rows), sha256(path.read_bytes()).hexdigest()))
 
         manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
-        write_manifest(manifest, partial)
+        write_manifest(manifest, temporary_folder)
     return manifest
 
 
@@ -1063,33 +1190,43 @@ def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names |
     Raises:
         DataError: There are too few rows.
     """
+    # A stratum is one class at one site.
     classes = find_classes(labels)
     strata = np.zeros(len(labels), dtype=np.int64) if classes is None else classes
     if groups is not None:
         _, group_numbers = np.unique(groups, return_inverse=True)
         strata = strata + (strata.max() + 1) * group_numbers
 
-    prescribed = {}
-    free = np.arange(len(labels))
+    prescribed_rows = {}
+    free_rows = np.arange(len(labels))
     for part in ("validation", "test"):
         if given is not None and part in given:
-            prescribed[part] = np.flatnonzero(given == part)
-            free = np.setdiff1d(free, prescribed[part])
+            prescribed_rows[part] = np.flatnonzero(given == part)
+            free_rows = np.setdiff1d(free_rows, prescribed_rows[part])
 
-    held_back = int(len(free) * _HELD_BACK)
-    if not held_back:
-        raise DataError(f"{len(free)} examples are too few to train, validate and test; give hundreds, at least 5.")
+    num_held_back = int(len(free_rows) * _HELD_BACK_SHARE)
+    if num_held_back == 0:
+        raise DataError(
+            f"{len(free_rows)} examples are too few to train, validate and test; give hundreds, at least 5."
+        )
 
-    # The features are the row numbers, so that they can be read from the parts.
-    sizes = [0 if part in prescribed else held_back for part in ("validation", "test")]
-    parts = split_stratified(Examples(free, strata[free]), (len(free) - sum(sizes), *sizes))
+    # ``split_stratified`` divides examples. With row numbers as their features, its parts tell which rows they got.
+    sizes = [0 if part in prescribed_rows else num_held_back for part in ("validation", "test")]
+    parts = split_stratified(Examples(free_rows, strata[free_rows]), (len(free_rows) - sum(sizes), *sizes))
     train, validation, test = (np.sort(np.asarray(part.features)) for part in parts)
-    return [train, prescribed.get("validation", validation), prescribed.get("test", test)]
+    return [train, prescribed_rows.get("validation", validation), prescribed_rows.get("test", test)]
 
 
-def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | None) -> LoadedData:
-    """Load ``.npz`` files as ``flobc data split`` writes them. Their features are rows of numbers, or images."""
+def _load_arrays(name: str, files: Sequence[Path], model_encoding: Mapping[str, Any] | None) -> LoadedData:
+    """Load, divide and standardise ``.npz`` files. Their features are rows of numbers, or images.
+
+    Args:
+        name: The name of the data, for messages.
+        files: Files as ``flobc data split`` writes them. If there are several, each is a site.
+        model_encoding: An existing model's encoding, or None to compute one from the training examples.
+    """
     parts = [read_examples(file) for file in files]
+    # Named features have no single shape, and are refused.
     shapes = {None if isinstance(part.features, Mapping) else part.features.shape[1:] for part in parts}
     shape = next(iter(shapes))
     if len(shapes) > 1 or shape is None or len(shape) not in (1, 2, 3):
@@ -1102,24 +1239,36 @@ def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | No
     groups = np.repeat([file.stem for file in files], [len(part) for part in parts]) if len(files) > 1 else None
     rows = divide(examples.labels, groups)
 
-    if known is not None:
-        if list(values.shape[1:]) != known["shape"] or "mean" not in known:
-            raise DataError(f"{name} has examples of shape {values.shape[1:]}, but the model needs {known['shape']}.")
-        if "classes" in known:
-            labels = number_classes(name, examples.labels.astype(str), known["classes"])
-        else:
-            target_mean, target_scale = known["target"]
-            labels = ((examples.labels - target_mean) / target_scale).astype(np.float32)
-        return _standardise(name, Examples(values, labels), dict(known), rows, groups)
+    if model_encoding is not None:
+        model_shape = model_encoding["shape"]
+        if list(values.shape[1:]) != model_shape or "mean" not in model_encoding:
+            raise DataError(f"{name} has examples of shape {values.shape[1:]}, but the model needs {model_shape}.")
+        labels = _encode_labels_for_model(name, examples.labels, model_encoding)
+        return _standardise(name, Examples(values, labels), dict(model_encoding), rows, groups)
 
-    # One mean for all pixels of an image, but one for each column of a table.
-    axis = 0 if values.ndim == 2 else None
-    training = values[rows[0]].astype(np.float64)
-    mean = np.round(training.mean(axis), 6)
-    scale = np.round(training.std(axis), 6)
-    encoding = {"mean": mean.tolist(), "scale": np.where(scale > 0, scale, 1.0).tolist()}
-    labels, targets = _encode_targets(examples.labels, rows[0])
-    return _standardise(name, Examples(values, labels), encoding | targets, rows, groups)
+    train_rows = rows[0]
+    feature_encoding = _fit_mean_and_scale(values[train_rows])
+    labels, label_encoding = _encode_targets(examples.labels, train_rows)
+    return _standardise(name, Examples(values, labels), feature_encoding | label_encoding, rows, groups)
+
+
+def _encode_labels_for_model(name: str, labels: npt.NDArray[Any], encoding: Mapping[str, Any]) -> npt.NDArray[Any]:
+    """Return labels as an existing model's encoding says: as class numbers, or as standardised targets."""
+    if "classes" in encoding:
+        return number_classes(name, labels.astype(str), encoding["classes"])
+
+    target_mean, target_scale = encoding["target"]
+    targets: npt.NDArray[np.float32] = ((labels - target_mean) / target_scale).astype(np.float32)
+    return targets
+
+
+def _fit_mean_and_scale(train_features: npt.NDArray[Any]) -> dict[str, Any]:
+    """Return the mean and standard deviation of features as JSON data: per column of rows, or one for all pixels."""
+    axis = 0 if train_features.ndim == 2 else None
+    values = train_features.astype(np.float64)
+    mean = np.round(values.mean(axis), 6)
+    scale = np.round(values.std(axis), 6)
+    return {"mean": mean.tolist(), "scale": np.where(scale > 0, scale, 1.0).tolist()}
 
 
 def number_classes(name: str, found: npt.NDArray[np.str_], classes: Sequence[str]) -> npt.NDArray[np.int64]:
@@ -1175,53 +1324,60 @@ def _describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:
     return f"{name}: {count} examples of {size} values; predicts {what if classes else 'a number'}"
 
 
-def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
-    """Load images and bring them to one size and one number of colours."""
+def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
+    """Load images, divide them into training, validation and test, and give them one size and number of channels.
+
+    Classes, size and channels are those of an existing model, if there is one. Otherwise they follow from the images.
+    """
     from flobc.learning.data import image_decoding, pretrained_images  # noqa: PLC0415 - tables do not need Pillow
 
     name = path.name
-    known = data_options.encoding
-    if known is not None and not known.get("pictures"):
+    model_encoding = data_options.encoding
+    if model_encoding is not None and not model_encoding.get("pictures"):
         raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
-    if known is not None and data_options.size not in (0, known["shape"][-1]):
-        raise DataError(f"The model was trained on images of {known['shape'][-1]} pixels; leave out --image-size.")
+    if model_encoding is not None and data_options.size not in (0, model_encoding["shape"][-1]):
+        raise DataError(
+            f"The model was trained on images of {model_encoding['shape'][-1]} pixels; leave out --image-size."
+        )
 
-    classes = known["classes"] if known else sorted({picture.label for picture in listed})
-    are_files = path.is_dir() and all(isinstance(picture.source, Path) for picture in listed)
-    warnings = tuple(list_image_warnings(path, listed)) if are_files else ()
-    if len(classes) < 2 or not listed:
+    classes = model_encoding["classes"] if model_encoding else sorted({picture.label for picture in pictures})
+    are_files = path.is_dir() and all(isinstance(picture.source, Path) for picture in pictures)
+    warnings = tuple(list_image_warnings(path, pictures)) if are_files else ()
+    if len(classes) < 2 or not pictures:
         raise DataError(
             f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
             f"path. {' '.join(warnings)}".strip()
         )
 
-    if known is None:
-        require_same_classes(listed)
-    labels = number_classes(name, np.array([picture.label for picture in listed]), classes)
-    sites = np.array([picture.site for picture in listed]) if listed[0].site else None
-    rows = divide(labels, sites, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
+    if model_encoding is None:
+        require_same_classes(pictures)
+    labels = number_classes(name, np.array([picture.label for picture in pictures]), classes)
+    sites = np.array([picture.site for picture in pictures]) if pictures[0].site else None
+    rows = divide(labels, sites, given=np.array([PARTS.get(picture.part, "train") for picture in pictures]))
 
-    measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
-    size = data_options.size or image_decoding.choose_size([min(each.size) for each in measured], _LARGEST_IMAGE)
-    channels = 3 if any(each.is_coloured for each in measured) else 1
-    if known is not None:
-        channels, size, _ = known["shape"]
+    headers = [image_decoding.measure(picture.source, picture.name) for picture in pictures]
+    size = data_options.size or image_decoding.choose_size([min(header.size) for header in headers], _LARGEST_IMAGE)
+    channels = 3 if any(header.is_coloured for header in headers) else 1
+    if model_encoding is not None:
+        channels, size, _ = model_encoding["shape"]
 
     def standardise(picture: Any) -> Any:
-        return (image_decoding.read_pixels(picture, size, channels) - _PIXELS["mean"]) / _PIXELS["scale"]
+        return (image_decoding.read_pixels(picture, size, channels) - _PIXEL_ENCODING["mean"]) / _PIXEL_ENCODING[
+            "scale"
+        ]
 
-    inputs = pretrained_images.open_images(listed, data_options.encode_picture or standardise)
+    inputs = pretrained_images.open_images(pictures, data_options.encode_picture or standardise)
     encoding: dict[str, Any] = {"format": ARRAYS, "shape": list(inputs.row_shape)}
     if data_options.encode_picture is None:
         fits_in_memory = np.prod(inputs.shape) <= _PIXELS_IN_MEMORY
         examples = Examples(np.asarray(inputs) if fits_in_memory else inputs, labels)
-        encoding |= _PIXELS
+        encoding |= _PIXEL_ENCODING
     else:
         examples = Examples({"pixel_values": inputs}, labels)
     encoding |= {"classes": classes, "pictures": True}
 
     notes = (
-        _describe_arrays(name, len(listed), encoding),
-        *image_decoding.describe_changes(measured, inputs.row_shape),
+        _describe_arrays(name, len(pictures), encoding),
+        *image_decoding.describe_changes(headers, inputs.row_shape),
     )
     return LoadedData(build_splits([examples[part] for part in rows], rows, sites), encoding, notes, warnings)

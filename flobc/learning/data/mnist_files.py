@@ -61,17 +61,19 @@ def read_idx(path: Path) -> Bytes:
     if len(raw) < 4 or raw[0] != 0 or raw[1] != 0 or raw[2] != _IDX_UINT8:
         raise DataError(f"{path} is not an IDX file of bytes: it starts with {raw[:4].hex() or 'nothing'}.")
     rank = raw[3]
-    header = 4 + 4 * rank
-    if len(raw) < header:
-        raise DataError(f"{path} ends inside its header: expected {header} bytes, found {len(raw)}.")
+    header_bytes = 4 + 4 * rank
+    if len(raw) < header_bytes:
+        raise DataError(f"{path} ends inside its header: expected {header_bytes} bytes, found {len(raw)}.")
 
     shape = tuple(int(size) for size in np.frombuffer(raw, dtype=">u4", count=rank, offset=4))
-    expected = math.prod(shape)
+    expected_bytes = math.prod(shape)
     if rank > _MAX_RANK:
         raise DataError(f"{path} declares {rank} dimensions, but data sets have at most {_MAX_RANK}.")
-    if len(raw) - header != expected:
-        raise DataError(f"{path} declares the shape {shape} ({expected} bytes), but holds {len(raw) - header} bytes.")
-    return np.frombuffer(raw, dtype=np.uint8, offset=header).reshape(shape)
+    if len(raw) - header_bytes != expected_bytes:
+        raise DataError(
+            f"{path} declares the shape {shape} ({expected_bytes} bytes), but holds {len(raw) - header_bytes} bytes."
+        )
+    return np.frombuffer(raw, dtype=np.uint8, offset=header_bytes).reshape(shape)
 
 
 def read_idx_pair(directory: Path, prefix: str) -> Examples:

@@ -120,6 +120,7 @@ def _read_folder(arrow: Any, folder: Path) -> Any:
 
 
 def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
+    """Convert an Arrow table to Python values: images to bytes, class numbers to names, and structures to columns."""
     columns = {}
     features = _read_features(table.schema)
     images = _find_pictures(arrow, table.schema)
@@ -199,11 +200,12 @@ def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[ImageFi
     """
     images = []
     for part in parts:
-        others = sorted(set(part.columns) - part.images)
-        column = label or (others[0] if len(others) == 1 else "label")
+        other_columns = sorted(set(part.columns) - part.images)
+        column = label or (other_columns[0] if len(other_columns) == 1 else "label")
         if column not in part.columns:
             raise DataError(
-                f"The data has no column {column!r}; name the column of classes with --label: {', '.join(others)}."
+                f"The data has no column {column!r}; name the column of classes with --label: "
+                f"{', '.join(other_columns)}."
             )
 
         for row, source in enumerate(part.columns[min(part.images)]):

@@ -190,20 +190,20 @@ def _assign_groups(groups: npt.NDArray[np.str_] | None, parties: int) -> list[In
             "your own, pass groups to Splits (`flobc docs own-model`)."
         )
 
-    names, members = np.unique(groups, return_inverse=True)
+    names, group_numbers = np.unique(groups, return_inverse=True)
     if len(names) < parties:
         raise UsageError(
             f"The data has only {len(names)} groups ({', '.join(names[:10])}) for {parties} trainers, and no group is "
             f"divided; use --trainers {len(names)} or fewer."
         )
 
-    sizes = np.bincount(members)
+    sizes = np.bincount(group_numbers)
     party_sizes = np.zeros(parties, dtype=np.int64)
     owners = np.zeros(len(names), dtype=np.int64)
     for group in np.argsort(-sizes, kind="stable"):
         owners[group] = party_sizes.argmin()
         party_sizes[owners[group]] += sizes[group]
-    return [np.flatnonzero(owners[members] == party) for party in range(parties)]
+    return [np.flatnonzero(owners[group_numbers] == party) for party in range(parties)]
 
 
 def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) -> list[Indices]:
@@ -226,9 +226,9 @@ def assign_in_proportion(strata: Indices, held: Sequence[Indices], seed: int) ->
     rng = np.random.Generator(np.random.PCG64(seed))
     owners = np.full(len(strata), -1)
     for stratum, members in enumerate(list_members(strata)):
-        counts = np.array([np.count_nonzero(own == stratum) for own in held])
+        counts = np.array([np.count_nonzero(party_strata == stratum) for party_strata in held])
         if not counts.any():
-            counts = np.array([len(own) for own in held])
+            counts = np.array([len(party_strata) for party_strata in held])
         sizes = _apportion(len(members), counts / counts.sum())
         owners[rng.permutation(members)] = np.repeat(np.arange(len(held)), sizes)
 
@@ -291,17 +291,21 @@ def _apportion(count: int, shares: npt.NDArray[np.float64]) -> Indices:
 def _assign_dirichlet(
     classes: list[Indices], parties: int, scheme: ShardScheme, rng: np.random.Generator
 ) -> list[Indices]:
+    """Divide the examples of each class among the parties by a Dirichlet draw. ``classes`` has each class's indices.
+
+    With ``capped-dirichlet``, a party gets no further classes once it has its share of all examples.
+    """
     pieces: list[list[Indices]] = [[] for _ in range(parties)]
     cap = sum(map(len, classes)) / parties if scheme.name == "capped-dirichlet" else np.inf
-    held = np.zeros(parties, dtype=np.int64)
+    party_sizes = np.zeros(parties, dtype=np.int64)
 
-    for each in classes:
-        members = rng.permutation(each)
+    for class_indices in classes:
+        members = rng.permutation(class_indices)
         # Renormalised shares of some parties are again a symmetric Dirichlet draw, so draw only for those with room.
-        has_room = held < cap
+        has_room = party_sizes < cap
         sizes = np.zeros(parties, dtype=np.int64)
         sizes[has_room] = _apportion(len(members), _draw_shares(int(has_room.sum()), scheme.parameter, rng))
-        held += sizes
+        party_sizes += sizes
 
         for party, piece in enumerate(np.split(members, np.cumsum(sizes)[:-1])):
             pieces[party].append(piece)
@@ -334,22 +338,22 @@ def _assign_random_labels(
     members: list[Indices], parties: int, per_party: int, rng: np.random.Generator
 ) -> list[Indices]:
     """Give party i the label i and ``per_party`` - 1 random others. Parties with the same label share its examples."""
-    count = len(members)
-    if parties < count or per_party > count:
+    num_labels = len(members)
+    if parties < num_labels or per_party > num_labels:
         raise UsageError(
             f"random-label:{per_party} needs at least {per_party} labels and a party for each label, but there are "
-            f"{count} labels and {parties} parties; use the scheme label instead."
+            f"{num_labels} labels and {parties} parties; use the scheme label instead."
         )
 
-    holds = np.zeros((parties, count), dtype=bool)
+    has_label = np.zeros((parties, num_labels), dtype=bool)
     for party in range(parties):
-        holds[party, party % count] = True
-        holds[party, rng.choice(np.flatnonzero(~holds[party]), per_party - 1, replace=False)] = True
+        has_label[party, party % num_labels] = True
+        has_label[party, rng.choice(np.flatnonzero(~has_label[party]), per_party - 1, replace=False)] = True
 
     pieces: list[list[Indices]] = [[] for _ in range(parties)]
-    for label, each in enumerate(members):
-        owners = np.flatnonzero(holds[:, label])
-        for owner, piece in zip(owners, np.array_split(rng.permutation(each), len(owners)), strict=True):
+    for label, label_indices in enumerate(members):
+        owners = np.flatnonzero(has_label[:, label])
+        for owner, piece in zip(owners, np.array_split(rng.permutation(label_indices), len(owners)), strict=True):
             pieces[owner].append(piece)
     return [np.concatenate(piece) for piece in pieces]
 
@@ -395,8 +399,8 @@ def split_stratified(examples: Examples, sizes: tuple[int, ...], seed: int = SPL
     position = (rank - class_starts[classes] + offsets[classes]) / class_sizes[classes]
 
     # In the order of these positions, every stretch has its share of each class.
-    spread = order[np.argsort(position, kind="stable")]
-    parts = np.split(spread, np.cumsum(sizes)[:-1])
+    interleaved_rows = order[np.argsort(position, kind="stable")]
+    parts = np.split(interleaved_rows, np.cumsum(sizes)[:-1])
     return [examples[rng.permutation(part)] for part in parts]
 
 

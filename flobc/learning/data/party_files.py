@@ -66,6 +66,7 @@ def _find_nonfinite_item(examples: DatasetExamples) -> str | None:
 
 
 def _is_finite(item: Any) -> bool:
+    """Return whether all numbers in a dataset's item are finite, also those in nested mappings, lists and tuples."""
     if isinstance(item, Mapping):
         return all(map(_is_finite, item.values()))
     if isinstance(item, list | tuple):
@@ -82,18 +83,18 @@ def _find_place(array: npt.NDArray[Any], rows: Indices | None) -> tuple[int, ...
     if array.dtype.kind not in "fc":
         return None
 
-    chosen = array if rows is None else array[rows]
-    wrong = np.flatnonzero(~np.isfinite(chosen))
-    if len(wrong) == 0:
+    searched_rows = array if rows is None else array[rows]
+    nonfinite_indices = np.flatnonzero(~np.isfinite(searched_rows))
+    if len(nonfinite_indices) == 0:
         return None
 
-    first, *others = (int(index) for index in np.unravel_index(wrong[0], chosen.shape))
-    return (first if rows is None else int(rows[first]), *others)
+    row, *other_indices = (int(index) for index in np.unravel_index(nonfinite_indices[0], searched_rows.shape))
+    return (row if rows is None else int(rows[row]), *other_indices)
 
 
 MANIFEST_NAME = "manifest.json"
 _FORMAT = "flobc-shards-1"
-_NAMED = "features."
+_FEATURE_PREFIX = "features."
 """Prefix of array names in an archive whose examples have several named features."""
 
 # numpy and zipfile raise these errors if an archive is damaged
@@ -163,9 +164,11 @@ def read_examples(path: Path | str, label: str = "label") -> Examples:
     if len(examples) == 0:
         raise DataError(f"{path} holds no examples; give at least one.")
 
-    gap = find_nonfinite_value(examples)
-    if gap is not None:
-        raise DataError(f"{path} holds a value that is not finite: {gap}; fill it in, or remove the example.")
+    nonfinite_place = find_nonfinite_value(examples)
+    if nonfinite_place is not None:
+        raise DataError(
+            f"{path} holds a value that is not finite: {nonfinite_place}; fill it in, or remove the example."
+        )
     return examples
 
 
@@ -179,18 +182,22 @@ def read_npz(path: Path) -> Examples:
         DataError: The file is damaged, or lacks these arrays.
     """
     try:
-        loaded = np.load(path, allow_pickle=False)
-        if not isinstance(loaded, np.lib.npyio.NpzFile):
+        contents = np.load(path, allow_pickle=False)
+        if not isinstance(contents, np.lib.npyio.NpzFile):
             raise ValueError("it is one array, not an archive of several")
-        with loaded as archive:
+        with contents as archive:
             names = archive.files
-            wanted = [name for name in names if name in ("features", "labels") or name.startswith(_NAMED)]
-            arrays = {name: archive[name] for name in wanted}
+            wanted_names = [
+                name for name in names if name in ("features", "labels") or name.startswith(_FEATURE_PREFIX)
+            ]
+            arrays = {name: archive[name] for name in wanted_names}
     except (*_NPZ_ERRORS, MemoryError) as error:
         raise DataError(f"Cannot read {path} as a numpy archive of plain numbers: {error}.") from error
 
-    named = {name.removeprefix(_NAMED): array for name, array in arrays.items() if name.startswith(_NAMED)}
-    if "labels" not in arrays or not ("features" in arrays or named):
+    named_features = {
+        name.removeprefix(_FEATURE_PREFIX): array for name, array in arrays.items() if name.startswith(_FEATURE_PREFIX)
+    }
+    if "labels" not in arrays or not ("features" in arrays or named_features):
         raise DataError(
             f"{path} should hold the arrays features and labels, but holds {', '.join(sorted(names)) or 'nothing'}."
         )
@@ -199,33 +206,40 @@ def read_npz(path: Path) -> Examples:
             raise DataError(f"The array {name} of {path} should hold numbers, one row per example, not {array.dtype}.")
 
     labels = normalise_labels(arrays["labels"])
-    feature_names = map(_name_array, named) if named else ["features"]
-    unused = sorted(set(names) - {"labels", *feature_names})
-    if unused:
-        logger.warning("Left out of %s: the arrays %s.", path, ", ".join(unused))
+    feature_names = map(_name_array, named_features) if named_features else ["features"]
+    unused_names = sorted(set(names) - {"labels", *feature_names})
+    if unused_names:
+        logger.warning("Left out of %s: the arrays %s.", path, ", ".join(unused_names))
 
-    if named:
-        return Examples(named, labels)
+    if named_features:
+        return Examples(named_features, labels)
     warn_of_rounding(f"the features of {path}", arrays["features"])
     return Examples(arrays["features"].astype(np.float32, copy=False), labels)
 
 
 def warn_of_rounding(name: str, values: npt.NDArray[Any]) -> None:
-    """Warn if float32 changes values before the decimal point, as it does with timestamps and ids."""
-    exact = 2**24  # float32 holds every whole number up to this one
-    if values.dtype == np.float32 or not values.size:
+    """Warn if a cast to float32 would change values by 1 or more, as it does with timestamps and ids.
+
+    Args:
+        name: A description of the values, for the warning.
+        values: An array of any shape.
+    """
+    max_exact_integer = 2**24  # float32 holds every whole number up to this one
+    if values.dtype == np.float32 or values.size == 0:
         return
-    if -exact <= float(values.min()) <= float(values.max()) <= exact:
+    if -max_exact_integer <= float(values.min()) <= float(values.max()) <= max_exact_integer:
         return
 
     with np.errstate(over="ignore", invalid="ignore"):
-        count = np.count_nonzero(np.abs(values.astype(np.float32) - values) >= 1)
-    if count:
-        logger.warning("The cast to float32 rounds %d large values in %s; subtract their mean first.", count, name)
+        num_rounded = np.count_nonzero(np.abs(values.astype(np.float32) - values) >= 1)
+    if num_rounded:
+        logger.warning(
+            "The cast to float32 rounds %d large values in %s; subtract their mean first.", num_rounded, name
+        )
 
 
 def _name_array(feature: str) -> str:
-    return _NAMED + feature if feature else "features"
+    return _FEATURE_PREFIX + feature if feature else "features"
 
 
 def require_new(out: Path) -> None:
@@ -282,11 +296,11 @@ def split_to_directory(source: Examples | Path, out: Path, parties: int, scheme:
     files = tuple(PartyFile(name, len(shard), shard.digest()) for name, shard in zip(names, shards, strict=True))
     manifest = Manifest(str(scheme), seed, examples.digest(), files)
 
-    with new_directory(out) as partial:
+    with new_directory(out) as temporary_folder:
         for name, shard in zip(names, shards, strict=True):
-            named: dict[str, Any] = {_name_array(key): array for key, array in list_arrays(shard.features)}
-            np.savez_compressed(partial / name, labels=shard.labels, **named)
-        write_manifest(manifest, partial)
+            feature_arrays: dict[str, Any] = {_name_array(key): array for key, array in list_arrays(shard.features)}
+            np.savez_compressed(temporary_folder / name, labels=shard.labels, **feature_arrays)
+        write_manifest(manifest, temporary_folder)
     return manifest
 
 

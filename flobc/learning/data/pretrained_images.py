@@ -39,25 +39,26 @@ def open_images(listed: Sequence[ImageFile], encode: Encode) -> LazyArray:
     sources = np.empty(len(listed), object)
     checksums = np.empty((len(listed), hashlib.sha256().digest_size), np.uint8)
 
-    first = encode(flatten(open_picture(listed[0].source, listed[0].name), channels=3))
-    reader = _Reader(encode, listed[0].name, first.shape)
+    first_input = encode(flatten(open_picture(listed[0].source, listed[0].name), channels=3))
+    reader = _Reader(encode, listed[0].name, first_input.shape)
 
-    room = KEPT_BYTES // first.nbytes
-    sizes = set()
+    # Large photos are kept in converted form while there is room. Any other image is read again for each batch.
+    free_slots = KEPT_BYTES // first_input.nbytes
+    checked_sizes = set()
     for row, file in enumerate(listed):
         contents = read_contents(file.source, file.name)
         checksums[row] = np.frombuffer(hashlib.sha256(contents).digest(), np.uint8)
 
         picture = open_picture(contents, file.name)
         sources[row] = file
-        if room and picture.width * picture.height >= _LARGE_PHOTO * first[0].size:
+        if free_slots and picture.width * picture.height >= _LARGE_PHOTO * first_input[0].size:
             sources[row] = reader.convert(picture, file.name)
-            room -= 1
-        elif picture.size not in sizes:  # some image processors keep the size or the proportions
+            free_slots -= 1
+        elif picture.size not in checked_sizes:  # check each size once, because the output's shape may depend on it
             reader.convert(picture, file.name)
-            sizes.add(picture.size)
+            checked_sizes.add(picture.size)
 
-    return LazyArray(sources, checksums, reader.read, first.shape)
+    return LazyArray(sources, checksums, reader.read, first_input.shape)
 
 
 @dataclass(frozen=True)

@@ -115,8 +115,8 @@ def describe_repeated_ids(
         if not _is_repeated_id(table, name, labels):
             continue
 
-        seen = {cells[row] for row in train.tolist() if cells[row].lower() not in MISSING}
-        share = sum(cells[row] in seen for row in test.tolist()) / len(test)
+        training_values = {cells[row] for row in train.tolist() if cells[row].lower() not in MISSING}
+        share = sum(cells[row] in training_values for row in test.tolist()) / len(test)
         if share >= _REPEATED:
             warnings.append(
                 f"The column {name!r} of {table.name} looks like an id, and {share:.0%} of the test rows have a value "
@@ -127,24 +127,27 @@ def describe_repeated_ids(
 
 
 def find_person_column(table: Table, columns: Sequence[Column], labels: npt.NDArray[Any]) -> str:
-    """Return the column that most likely identifies persons, even if it is dropped; or an empty text.
+    """Return the name of the column that most likely identifies persons, even if it is dropped; or an empty text.
 
-    Of the columns that are declared or named so, the one with the fewest values is the cautious choice. Of other ids
-    and names that repeat, it is the one with the most, because the rest are rather doctors or wards.
+    Columns that ``--group-by`` or their own name marks as persons come first. Among them, the one with the fewest
+    values is the cautious choice. Otherwise the repeating id or name with the most values is chosen, because those
+    with fewer values are more likely doctors or wards.
 
     Args:
         table: The rows.
         columns: The candidates, with the reasons why they are unused.
         labels: Class numbers or targets, of shape (N,). A column that decides the class may be an id.
     """
-    sizes = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
-    named = [column for column, size in sizes.items() if column.why == GROUPED or _names_persons(column.name, size)]
-    if named:
-        return min(named, key=sizes.__getitem__).name
+    value_counts = {column: len(set(table.columns[column.name])) for column in columns if column.name in table.columns}
+    named_columns = [
+        column for column, size in value_counts.items() if column.why == GROUPED or _names_persons(column.name, size)
+    ]
+    if named_columns:
+        return min(named_columns, key=value_counts.__getitem__).name
 
-    repeating = [column for column, size in sizes.items() if _FEWEST_IDS <= size < len(table)]
-    likely = [column for column in repeating if _may_identify(table, column, labels)]
-    return max(likely, key=sizes.__getitem__).name if likely else ""
+    repeating_columns = [column for column, size in value_counts.items() if _FEWEST_IDS <= size < len(table)]
+    likely_columns = [column for column in repeating_columns if _may_identify(table, column, labels)]
+    return max(likely_columns, key=value_counts.__getitem__).name if likely_columns else ""
 
 
 def _may_identify(table: Table, column: Column, labels: npt.NDArray[Any]) -> bool:
@@ -164,24 +167,25 @@ def _names_persons(name: str, different: int) -> bool:
 
 
 def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
+    """Return whether a column has many values, some of which repeat, and is named like an id or decides the label."""
     words = split_words(name)
     is_person = _PERSON_NAME.fullmatch(words) is not None
     is_named = is_person or _ID_NAME.fullmatch(words) is not None
     if is_person:
-        fewest = _FEWEST_PERSONS
+        min_values = _FEWEST_PERSONS
     elif is_named:
-        fewest = _FEWEST_IDS
+        min_values = _FEWEST_IDS
     else:
-        fewest = _FEWEST_UNNAMED
+        min_values = _FEWEST_UNNAMED
 
     cells = table.columns[name]
     values = sorted(set(cells))
-    if len(values) < fewest:
+    if len(values) < min_values:
         return False
 
     # Counted per file, because each party may number its rows from 1.
-    different = len(set(zip(table.files, cells, strict=True)))
-    if different > (1 - _REPEATED) * len(cells):
+    num_different = len(set(zip(table.files, cells, strict=True)))
+    if num_different > (1 - _REPEATED) * len(cells):
         return False
     return is_named or _decides_label(cells, values, parse_numbers(values, table.decimal), labels)
 
@@ -189,8 +193,15 @@ def _is_repeated_id(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
 def _decides_label(
     cells: Sequence[str], values: Sequence[str], numbers: npt.NDArray[np.float64], labels: npt.NDArray[Any]
 ) -> bool:
-    """Return whether all rows with one value have one label, which has nothing to do with the order of the values."""
-    # A number that is computed from a feature follows from it too, so only classes are evidence.
+    """Return whether a column decides the label as an id would: each value has one label, unrelated to its order.
+
+    Args:
+        cells: The column's cell in each row.
+        values: Its distinct cells, sorted.
+        numbers: The number in each of ``values``, or NaN.
+        labels: The class number or target of each row.
+    """
+    # A numeric target may simply be computed from this column, so only classes are evidence. And ids are not fractions.
     if labels.dtype.kind != "i" or (numbers % 1 > 0).any():
         return False
 
@@ -199,8 +210,9 @@ def _decides_label(
         if label_of.setdefault(cell, label) != label:
             return False
 
-    most_frequent = np.bincount(labels).max() / len(labels)
-    surprising_rows = (len(cells) - len(values)) * (1 - most_frequent)
-    ordered = np.array([label_of[value] for value in values])[np.argsort(numbers, kind="stable")]
-    jumps = np.count_nonzero(np.diff(ordered)) / len(values)
-    return bool(surprising_rows >= _SURPRISE and jumps >= _JUMPS)
+    # Estimate how many repeated rows would have another label by chance, and how often it changes between neighbours.
+    majority_share = np.bincount(labels).max() / len(labels)
+    surprising_rows = (len(cells) - len(values)) * (1 - majority_share)
+    ordered_labels = np.array([label_of[value] for value in values])[np.argsort(numbers, kind="stable")]
+    jump_share = np.count_nonzero(np.diff(ordered_labels)) / len(values)
+    return bool(surprising_rows >= _SURPRISE and jump_share >= _JUMPS)

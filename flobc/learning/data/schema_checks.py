@@ -33,13 +33,13 @@ from flobc.learning.task_api.task import Indices
 
 _FEWEST_ROWS = 20
 """Fewer rows may differ from the others by chance."""
-_UNKNOWN = 0.2
+_UNKNOWN_SHARE = 0.2
 """If this share of a file's cells has values that others lack, it probably uses other codes."""
 _NEARLY_ALL = 0.9
 """The same for a schema that lists only the most frequent values."""
-_SHIFT = 3.0
+_MAX_MEAN_SHIFT = 3.0
 """Means differ if they are this many standard deviations apart. Weights in pounds and in kilograms are about 4."""
-_FACTOR = 8.0
+_MAX_SCALE_RATIO = 8.0
 """Standard deviations differ if one is this many times the other. Outliers alone often make it 3."""
 _SHOWN_WARNINGS = 8
 
@@ -128,18 +128,18 @@ def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any
         if len(label.classes[other]) > 1  # the letters a and A may well be two classes
     ]
 
-    files = _list_files(table)
-    if len(files) < 2:
+    rows_by_file = _list_files(table)
+    if len(rows_by_file) < 2:
         return shorten(warnings)
 
     if label.classes:
         classes = [label.classes[number] for number in labels.tolist()]
-        warnings += compare_values(label.name, _count(classes, files), is_label=True)
+        warnings += compare_values(label.name, _count_by_file(classes, rows_by_file), is_label=True)
     for column in _list_columns(table, encoding):
         if column.kind == "category":
-            warnings += compare_values(column.name, _count(read_categories(column, table), files))
+            warnings += compare_values(column.name, _count_by_file(read_categories(column, table), rows_by_file))
         else:
-            warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files))
+            warnings += compare_numbers(column.name, _measure(read_numbers(column, table), rows_by_file))
     return shorten(warnings)
 
 
@@ -163,14 +163,16 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
             continue
 
         cells = read_categories(column, table)
-        limit = _UNKNOWN if len(column.values) < MAX_VALUES else _NEARLY_ALL
+        max_share = _UNKNOWN_SHARE if len(column.values) < MAX_VALUES else _NEARLY_ALL
         for file, rows in files.items():
             counts = Counter(cells[row] for row in rows)
-            unknown = [value for value, _ in counts.most_common() if value not in column.values]
-            if sum(counts[value] for value in unknown) >= limit * len(rows) or _is_respelt(unknown, column.values):
+            unknown_values = [value for value, _ in counts.most_common() if value not in column.values]
+            if sum(counts[value] for value in unknown_values) >= max_share * len(rows) or _is_respelt(
+                unknown_values, column.values
+            ):
                 warnings.append(
-                    f"{file} has {_show(unknown)} in column {column.name!r}, where {name} has {_show(column.values)}. "
-                    "The model ignores unknown values; use the same codes."
+                    f"{file} has {_show(unknown_values)} in column {column.name!r}, where {name} has "
+                    f"{_show(column.values)}. The model ignores unknown values; use the same codes."
                 )
     return shorten(warnings)
 
@@ -183,12 +185,12 @@ def find_suspected_codes(table: Table, encoding: TableEncoding, where: Sequence[
         encoding: How their cells are read.
         where: Eligibility criteria. A column that one compares with ``<`` or ``>`` is a quantity too.
     """
-    ordered = [name for name, sign, _ in map(parse_criterion, where) if sign[0] in "<>"]
-    columns = {name: Column(name, "unused") for name in ordered}
+    compared_names = [name for name, sign, _ in map(parse_criterion, where) if sign[0] in "<>"]
+    columns = {name: Column(name, "unused") for name in compared_names}
     columns |= {column.name: column for column in (*encoding.columns, encoding.label.column)}
 
     for name, column in columns.items():
-        is_read = name in table.columns and (column.kind in ("number", "date", "time") or name in ordered)
+        is_read = name in table.columns and (column.kind in ("number", "date", "time") or name in compared_names)
         codes = suspect_codes(column, table) if is_read else []
         if codes:
             yield replace(column, missing=tuple(codes))
@@ -250,7 +252,7 @@ def _list_similar_classes(label: Label, labels: npt.NDArray[Any]) -> Iterator[tu
             yield first, number
 
 
-def _count(cells: Sequence[str], files: Mapping[str, list[int]]) -> dict[str, Counter[str]]:
+def _count_by_file(cells: Sequence[str], files: Mapping[str, list[int]]) -> dict[str, Counter[str]]:
     return {file: Counter(cells[row] for row in rows) for file, rows in files.items()}
 
 
@@ -265,31 +267,34 @@ def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bo
     if len(files) < 2:
         return []
 
-    everything: Counter[str] = Counter()
+    total_counts: Counter[str] = Counter()
     for counts in files.values():
-        everything.update(counts)
+        total_counts.update(counts)
 
     warnings = {}
     for file, counts in files.items():
-        rows = counts.total()
-        others = [value for value, _ in (everything - counts).most_common()]
-        unknown = [value for value, count in counts.most_common() if count == everything[value]]
+        num_rows = counts.total()
+        other_values = [value for value, _ in (total_counts - counts).most_common()]
+        own_values = [value for value, count in counts.most_common() if count == total_counts[value]]
 
-        is_many = sum(counts[value] for value in unknown) >= _UNKNOWN * rows
+        is_many = sum(counts[value] for value in own_values) >= _UNKNOWN_SHARE * num_rows
         # The codes 1 and 2 in place of 0 and 1 have few unknown cells if the second value is rare.
-        is_shifted = unknown and others[0] not in counts
+        is_shifted = own_values and other_values[0] not in counts
         # A file with one value, such as its own city, and a column with many values differ by nature.
-        has_codes = is_label or (len(everything) <= MAX_VALUES and (len(counts) > 1 or "" in counts))
+        has_codes = is_label or (len(total_counts) <= MAX_VALUES and (len(counts) > 1 or "" in counts))
 
-        if _is_respelt(unknown, others) or (has_codes and rows >= _FEWEST_ROWS and (is_many or is_shifted)):
+        if _is_respelt(own_values, other_values) or (
+            has_codes and num_rows >= _FEWEST_ROWS and (is_many or is_shifted)
+        ):
             warnings[file] = (
-                f"Only {file} has {_show(unknown)} in column {name!r}; the other files have {_show(others)}. If these "
-                "mean the same, use the same codes in all files."
+                f"Only {file} has {_show(own_values)} in column {name!r}; the other files have {_show(other_values)}. "
+                "If these mean the same, use the same codes in all files."
             )
 
     if len(warnings) < len(files):
         return list(warnings.values())
-    # Two files disagree only once. If each of many files has its own values, these describe the party, like its wards.
+    # Every file has its own values. For two files that is one disagreement, so the first warning is dropped. Among many
+    # files, such values describe the party, like its wards, and are a problem only in the label.
     return list(warnings.values())[1:] if is_label or len(files) == 2 else []
 
 
@@ -344,14 +349,17 @@ def compare_numbers(name: str, files: Sequence[Spread], reference: Spread | None
 
 
 def _is_far(file: Spread, reference: Spread) -> bool:
+    """Return whether a file's numbers differ so much from the reference that they may have another unit or codes."""
     if file.lowest == file.highest or not reference.scale:  # a constant says nothing about its unit
         return False
 
-    is_shifted = abs(file.mean - reference.mean) > _SHIFT * sqrt(file.scale * reference.scale)
+    is_shifted = abs(file.mean - reference.mean) > _MAX_MEAN_SHIFT * sqrt(file.scale * reference.scale)
     is_outside = not file.lowest <= reference.mean <= file.highest  # the codes 1 and 2 for 0 and 1
-    is_scaled = not 1 / _FACTOR < file.scale / reference.scale < _FACTOR and file.different >= _FEWEST_ROWS
+    is_scaled = (
+        not 1 / _MAX_SCALE_RATIO < file.scale / reference.scale < _MAX_SCALE_RATIO and file.different >= _FEWEST_ROWS
+    )
     # With few values, a rare one makes the scale small, but never the range. Such an input hardly moves a model.
-    is_narrow = _FACTOR * (file.highest - file.lowest) < reference.scale
+    is_narrow = _MAX_SCALE_RATIO * (file.highest - file.lowest) < reference.scale
     return is_shifted or is_outside or is_scaled or is_narrow
 
 

@@ -177,8 +177,8 @@ def train_alone(
         rounds: The training settings of each of the chain's rounds. Each is used :data:`ALONE_FACTOR` times.
     """
     vector = first
-    best = first
-    lowest = math.inf
+    best_vector = first
+    lowest_loss = math.inf
     state = b""
 
     for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
@@ -188,11 +188,12 @@ def train_alone(
             result = task.train(vector, train, settings, seed)
         vector = result.vector
 
+        # Without validation examples, a value that falls in each pass makes the last model the best one.
         loss = task.evaluate(vector, validation).loss if len(validation) else -seed
-        if loss < lowest:
-            lowest = loss
-            best = vector
-    return best
+        if loss < lowest_loss:
+            lowest_loss = loss
+            best_vector = vector
+    return best_vector
 
 
 def _measure_site(task: Task, vector: Vector, examples: Examples, undefined: dict[str, float]) -> dict[str, float]:

@@ -48,7 +48,7 @@ _MAX_NUMBERED_CLASSES = 20
 """Whole numbers as labels are classes if there are at most this many, with a few examples each."""
 _PER_CLASS = 5
 _SHOWN = 5
-_STRAY = 0.1
+_MAX_STRAY_SHARE = 0.1
 """Up to this share of texts among the numbers of a label are mistakes."""
 FORMAT = "flobc-table-1"
 
@@ -270,14 +270,14 @@ def _validate_dictionary(label: Label, columns: Sequence[Column]) -> None:
     if ambiguous:
         raise ValueError(f"{min(ambiguous)!r} is both a class and a missing code of {label.name!r}")
 
-    times = [column.name for column in columns if column.kind == "time"]
-    if times and (len(times) > 1 or not label.event or any(column.kind == "text" for column in columns)):
+    time_columns = [column.name for column in columns if column.kind == "time"]
+    if time_columns and (len(time_columns) > 1 or not label.event or any(column.kind == "text" for column in columns)):
         raise ValueError('survival needs one column of the kind time, none of the kind text, and the label\'s "event"')
 
     name, count = Counter(each.name for each in (label.column, *columns)).most_common(1)[0]
     if count > 1:  # a report would describe it in two ways, and one could give away what the other hides
         raise ValueError(f"{name!r} is listed twice")
-    if label.event and not times and len(label.classes) > 2:
+    if label.event and not time_columns and len(label.classes) > 2:
         raise ValueError("an event needs a label with two classes, or a column of the kind time")
 
 
@@ -303,13 +303,16 @@ def _unpack(kind: type[Any], data: dict[str, Any]) -> Any:
 
 
 def _unpack_entry(name: str, key: str, value: Any) -> Any:
+    """Check the type of one entry in the schema of the column ``name``, and return it as a field's value."""
+
     def require(is_valid: bool, expected: str) -> None:
         if not is_valid:
             raise ValueError(f'"{key}" of {name!r} must be {expected}')
 
     if key == "limits":
         require(isinstance(value, dict) and all(map(_is_number, value.values())), 'like {"<10": 5}')
-        # Otherwise a proposer could give one age a weight that shows in the mean.
+        # Plain numbers are refused. Otherwise a study's proposer could let one age count as a huge number, and see in a
+        # site's mean whether anyone has that age.
         numbers = parse_numbers(["".join(text.split()) for text in value], ",")
         require(bool(np.isnan(numbers).all()), "texts such as <10, and no plain numbers")
         return tuple(sorted(value.items()))
@@ -372,33 +375,40 @@ def drop_unlabelled(table: Table, label: Label, time: Column | None = None) -> t
 
 
 def _mark_unlabelled(table: Table, label: Label) -> npt.NDArray[np.bool_]:
+    """Return for each row whether its label is missing: a declared missing code, or a usual word for no value."""
     cells = table.columns[label.name]
     is_declared = mark_declared_missing(label.column, table)
     is_text = np.isnan(parse_numbers(cells, table.decimal))
     texts = {cells[row] for row in np.flatnonzero(is_text & ~is_declared).tolist()}
 
     is_number = not is_text.all() and all(text.lower() in NO_NUMBER or LIMIT.match(text) for text in texts)
-    words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
-    absent = {text for text in texts if text.lower() in (MISSING if text in label.classes else words)}
-    return np.where(is_declared, True, [cell in absent for cell in cells])
+    missing_words = NO_NUMBER if is_number or label.limits else UNKNOWN  # "none" can be a class, but not a number
+    absent_texts = {text for text in texts if text.lower() in (MISSING if text in label.classes else missing_words)}
+    return np.where(is_declared, True, [cell in absent_texts for cell in cells])
 
 
 def guess_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
-    """Like :func:`recognise_label`, for a table whose label may have missing codes and limits."""
+    """Guess the missing codes and limits of the column to predict, and then whether it holds classes or numbers.
+
+    Args:
+        table: The rows.
+        name: The column's name.
+        is_partial: Whether other parties' tables may have further classes.
+    """
     table, _ = drop_unlabelled(table, Label(name))
     cells = table.columns[name]
-    plain = Column(name, "number")
+    plain_column = Column(name, "number")
     if _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal)):
-        column = guess_codes(plain, table)
+        column = guess_codes(plain_column, table)
     else:
-        column = replace(plain, missing=tuple(suspect_codes(plain, table)))
+        column = replace(plain_column, missing=tuple(suspect_codes(plain_column, table)))
 
-    coded = Label(name, missing=column.missing, limits=column.limits)
-    if coded.limits:
-        return coded
+    coded_label = Label(name, missing=column.missing, limits=column.limits)
+    if coded_label.limits:  # results such as "<10" are numbers, not classes
+        return coded_label
 
-    labelled, _ = drop_unlabelled(table, coded)
-    return replace(coded, classes=recognise_label(labelled, name, is_partial=is_partial).classes)
+    labelled_table, _ = drop_unlabelled(table, coded_label)
+    return replace(coded_label, classes=recognise_label(labelled_table, name, is_partial=is_partial).classes)
 
 
 def choose_event(label: Label, event: str, *, has_time: bool, is_partial: bool = False) -> Label:
@@ -438,28 +448,28 @@ def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Lab
     """
     cells = table.columns[name]
     numbers = parse_numbers(cells, table.decimal)
-    classes = Counter(_name_classes(cells, table.decimal))
-    if len(classes) < 2 and not is_partial:
+    class_counts = Counter(_name_classes(cells, table.decimal))
+    if len(class_counts) < 2 and not is_partial:
         raise DataError(f"Every {name} in {table.name} is {cells[0]!r}, so there is nothing to learn; choose another.")
 
     if not np.isnan(numbers).any():
-        is_few = len(classes) <= _MAX_NUMBERED_CLASSES and len(cells) >= _PER_CLASS * len(classes)
+        is_few = len(class_counts) <= _MAX_NUMBERED_CLASSES and len(cells) >= _PER_CLASS * len(class_counts)
         is_whole = bool(np.all(numbers == np.floor(numbers)))
-        return Label(name, tuple(sorted(classes, key=float))) if is_few and is_whole else Label(name)
+        return Label(name, tuple(sorted(class_counts, key=float))) if is_few and is_whole else Label(name)
 
-    texts = _find_texts_among_numbers(cells, numbers)
-    if 0 < len(texts) <= _STRAY * len(cells):
+    text_rows = _find_texts_among_numbers(cells, numbers)
+    if 0 < len(text_rows) <= _MAX_STRAY_SHARE * len(cells):
         raise DataError(
-            f"{table.locate(texts[0])} has the {name} {cells[texts[0]]!r}, where nearly all other values are numbers; "
-            "correct it, or leave it empty. If the numbers are classes, write a letter before each."
+            f"{table.locate(text_rows[0])} has the {name} {cells[text_rows[0]]!r}, where nearly all other values are "
+            "numbers; correct it, or leave it empty. If the numbers are classes, write a letter before each."
         )
 
-    if 2 * len(classes) > len(cells) and len(cells) >= _PER_CLASS:
+    if 2 * len(class_counts) > len(cells) and len(cells) >= _PER_CLASS:
         raise DataError(
-            f"The column {name!r} of {table.name} has {len(classes)} different texts in {len(cells)} rows, which is "
-            "too many to learn; choose a column with numbers, or with texts that repeat."
+            f"The column {name!r} of {table.name} has {len(class_counts)} different texts in {len(cells)} rows, which "
+            "is too many to learn; choose a column with numbers, or with texts that repeat."
         )
-    return Label(name, tuple(sorted(classes)))
+    return Label(name, tuple(sorted(class_counts)))
 
 
 def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
@@ -514,12 +524,12 @@ def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text
         DataError: There is no such column, or it must not be learnt from.
     """
     names = [name for name in table.columns if name != label]
-    free = [name for name in names if name not in unused]
-    text = text or find_text_column(table, free)
-    if text not in free:
+    candidates = [name for name in names if name not in unused]
+    text = text or find_text_column(table, candidates)
+    if text not in candidates:
         raise DataError(
-            f"{table.name} has no column {text!r} to learn from{suggest(text, free)} Give --text one of: "
-            f"{', '.join(free[:20])}."
+            f"{table.name} has no column {text!r} to learn from{suggest(text, candidates)} Give --text one of: "
+            f"{', '.join(candidates[:20])}."
         )
 
     return tuple(
@@ -545,16 +555,16 @@ def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> Ta
     Raises:
         DataError: There is no column to learn from.
     """
-    fitted = tuple(fit(column, training) for column in columns)
-    if not TableEncoding(label, fitted).inputs:
-        reasons = ", ".join(f"{column.name!r} ({column.why})" for column in fitted[:10])
-        has_text = any(column.why == FREE_TEXT for column in fitted)
-        unused = f", because FLoBC does not use {reasons}" if fitted else ""
+    fitted_columns = tuple(fit(column, training) for column in columns)
+    if not TableEncoding(label, fitted_columns).inputs:
+        reasons = ", ".join(f"{column.name!r} ({column.why})" for column in fitted_columns[:10])
+        has_text = any(column.why == FREE_TEXT for column in fitted_columns)
+        unused = f", because FLoBC does not use {reasons}" if fitted_columns else ""
         advice = f"To learn from free text, add --model {TEXT_MODEL}" if has_text else "Add a column"
         raise DataError(
             f"{training.name} has no column to learn {label.name} from{unused}. {advice}, or choose another --label."
         )
-    return TableEncoding(_fit_label(label, training), fitted)
+    return TableEncoding(_fit_label(label, training), fitted_columns)
 
 
 def refit_encoding(edited: TableEncoding, training: Table) -> TableEncoding:

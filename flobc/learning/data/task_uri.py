@@ -66,16 +66,17 @@ def parse_tuning(text: str, *, has_chats: bool = True) -> Tuning:
     if method not in TUNINGS:
         raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {method!r}.")
 
-    known = [] if method == ALL_WEIGHTS else ["rank"]
+    allowed_names = [] if method == ALL_WEIGHTS else ["rank"]
     if has_chats:
-        known += ["base", "max_length", "micro_batch_size"]
+        allowed_names += ["base", "max_length", "micro_batch_size"]
 
     values: dict[str, Any] = {}
     for argument in filter(None, arguments.split(",")):
         name, _, value = argument.partition("=")
-        if name not in known or name in values:
+        if name not in allowed_names or name in values:
             raise UsageError(
-                f"For this data, --tune {method} takes {', '.join(known) or 'no arguments'}, each once; not {name!r}."
+                f"For this data, --tune {method} takes {', '.join(allowed_names) or 'no arguments'}, each once; not "
+                f"{name!r}."
             )
         values[name] = _parse_tuning_argument(method, name, value)
     return Tuning(method, **values)
@@ -230,14 +231,16 @@ def parse_data_name(text: str) -> TaskUri:
     Raises:
         UsageError: The path is missing, or an option is unknown or invalid.
     """
-    path, _, rest = text.partition("?")
-    known = [item.name for item in fields(TaskUri)[1:]]
-    pairs = parse_qsl(rest, keep_blank_values=True)
+    path, _, query = text.partition("?")
+    option_names = [item.name for item in fields(TaskUri)[1:]]
+    pairs = parse_qsl(query, keep_blank_values=True)
     options = {name: value for name, value in pairs if name not in _REPEATABLE}
 
     for name in options:
-        if name not in known:
-            raise UsageError(f"The task data has no option {name!r}{suggest(name, known)} Use {', '.join(known)}.")
+        if name not in option_names:
+            raise UsageError(
+                f"The task data has no option {name!r}{suggest(name, option_names)} Use {', '.join(option_names)}."
+            )
     if not path:
         raise UsageError("The task data needs a file or folder, such as data:patients.csv?label=outcome.")
 

@@ -60,6 +60,7 @@ def read_times(table: Table, column: str) -> Numbers:
 
 
 def _parse_times(table: Table, name: str) -> Numbers:
+    """Return a column's months, dates or numbers as values that grow with time; NaN for other cells."""
     cells = table.columns[name]
     for form, pattern in _MONTH_FORMATS.items():  # first, because 01.2020 is also a number
         if all(re.fullmatch(pattern, cell) for cell in cells if cell):
@@ -83,24 +84,26 @@ def divide_by_time(times: Numbers, share: float, given: npt.NDArray[np.str_] | N
         DataError: Nothing, or too little, is left to divide.
     """
     parts = {name: np.flatnonzero(given == name) for name in ("validation", "test")}
-    wanted = [name for name, rows in parts.items() if not len(rows)]
-    if not wanted:
+    missing_parts = [name for name, rows in parts.items() if not len(rows)]
+    if not missing_parts:
         raise DataError("The files already say which rows are for validation and test; leave out --split-by.")
 
-    free = np.setdiff1d(np.arange(len(times)), np.concatenate(list(parts.values())))
-    size = int(len(free) * share)
-    while wanted:
-        values, older = np.unique(np.sort(times[free]), return_index=True)
-        if len(values) <= len(wanted):
-            raise DataError(f"--split-by needs at least {len(wanted) + 1} different times, but finds {len(values)}.")
+    free_rows = np.setdiff1d(np.arange(len(times)), np.concatenate(list(parts.values())))
+    target_size = int(len(free_rows) * share)
+    while missing_parts:  # cut off the newest rows, for the test before the validation
+        distinct_times, num_older_rows = np.unique(np.sort(times[free_rows]), return_index=True)
+        if len(distinct_times) <= len(missing_parts):
+            raise DataError(
+                f"--split-by needs at least {len(missing_parts) + 1} different times, but finds {len(distinct_times)}."
+            )
 
         # The newest part begins at the time that comes closest to its size. Each earlier part needs its own time.
-        reserved = len(wanted)
-        sizes = len(free) - older[reserved:]
-        start = values[reserved + np.abs(sizes - size).argmin()]
-        parts[wanted.pop()] = free[times[free] >= start]
-        free = free[times[free] < start]
-    return [free, parts["validation"], parts["test"]]
+        num_reserved = len(missing_parts)
+        sizes = len(free_rows) - num_older_rows[num_reserved:]
+        start_time = distinct_times[num_reserved + np.abs(sizes - target_size).argmin()]
+        parts[missing_parts.pop()] = free_rows[times[free_rows] >= start_time]
+        free_rows = free_rows[times[free_rows] < start_time]
+    return [free_rows, parts["validation"], parts["test"]]
 
 
 def describe_periods(table: Table, column: str, times: Numbers, parts: Sequence[Indices]) -> str:
@@ -150,6 +153,11 @@ def describe_time_order(table: Table, names: Sequence[str], labels: npt.NDArray[
 
 
 def _orders_rows(table: Table, name: str, labels: npt.NDArray[Any]) -> bool:
+    """Return whether a column holds the time of each row, judged by its name, its cells and the rows' order.
+
+    It must look like a date or a time, but not like a date of birth. And the rows must be mostly sorted by it, or the
+    labels must drift with its dates.
+    """
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()
     is_date = "timestamp" in words or any(map(_DATE.match, table.columns[name][:_FEWEST_ROWS]))
     if not (is_date or _TIME_NAME.search(words)) or re.search(r"birth|born|\bdob\b", words):
