@@ -92,7 +92,7 @@ def build_card(
 
 def _describe_study(study: StudySummary) -> str:
     purpose = escape_markdown(study.purpose)
-    members = ", ".join(f"{item.name} ({item.roles})" for item in study.members)
+    members = ", ".join(f"{site.name} ({site.roles})" for site in study.members)
     paragraphs = [
         "## Study",
         f"This model is from the study {study.name} of the federation {study.federation}. The site {study.proposer} "
@@ -114,6 +114,7 @@ def add_ends(card: str, ends: Iterable[tuple[str, str]]) -> str:
 
 
 def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int) -> str:
+    """Return the card's section with the table of sites and its warnings, or an empty text if there is no table."""
     table = read_site_table(reader, sites, height)
     if table is None:
         return ""
@@ -129,6 +130,7 @@ def _describe_sites(reader: ChainReader, sites: Sequence[SiteNodes], height: int
 
 
 def _describe_outputs(encoding: Mapping[str, Any]) -> str:
+    """Return the card's section on what the model's outputs mean, or an empty text if the encoding does not say."""
     label = encoding.get("label", encoding)
     if has_time(encoding):
         return (
@@ -144,6 +146,7 @@ def _describe_outputs(encoding: Mapping[str, Any]) -> str:
 
 
 def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> str:
+    """Return the card's section with the test results. If ``results`` is a text, it says why there are none."""
     if isinstance(results, str):
         return (
             f"## Results\n\nThe export measured nothing, because {results}. Measure the model on new data with "
@@ -172,6 +175,10 @@ def _describe_study_results(reader: ChainReader, annotations: Annotations) -> st
 
 
 def _describe_validation(reader: ChainReader, height: int) -> str:
+    """Return a sentence with the validators' metrics of the model at ``height``, or why there are none.
+
+    The validators measure a model during the next round, so the header of the next block states its metrics.
+    """
     if height >= reader.height:
         return "The chain has no figures of this model, because only the next block states them."
 
@@ -207,13 +214,18 @@ def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
 
 
 def _label_nodes(annotations: Annotations) -> dict[bytes, str]:
-    """Return the names with their keys, since a folder cannot look up later trainers. A study's proof has all keys."""
+    """Return the label of each node in the card, by public key.
+
+    Outside of a study, a label includes the key, because a model's folder cannot look up trainers that joined later.
+    A study's proof has all keys.
+    """
     if annotations.study is not None:
         return dict(annotations.names)
     return {key: f"{name}, `{key.hex()}`" for key, name in annotations.names.items()}
 
 
 def _describe_trainers(reader: ChainReader, height: int, annotations: Annotations) -> str:
+    """Return the card's section on how many trainers took part at this height, with a table of the absent ones."""
     labels = _label_nodes(annotations)
     try:
         attendance = read_attendance(reader, height)
@@ -227,8 +239,8 @@ def _describe_trainers(reader: ChainReader, height: int, annotations: Annotation
         return opening
 
     rows = [
-        (labels.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
-        for item in attendance.absences
+        (labels.get(absence.trainer, f"`{absence.trainer.hex()}`"), absence.describe(), absence.cause.replace("_", " "))
+        for absence in attendance.absences
     ]
     table = "\n".join(build_table(("absent trainer", "updates", "cause"), rows))
     return f"{opening} The model may be worse on data like that of the others.\n\n{table}"

@@ -178,34 +178,36 @@ def export_folder(
         validate_same_model(task, reader.genesis)
         results = measure_all(task, model, splits.test, splits.test_groups)
 
-    with new_directory(out) as partial:
+    with new_directory(out) as temporary_folder:
         if task is not None and has_capability(task, ExportableTask):
-            task.save_folder(model, reader.genesis.model, partial)
+            task.save_folder(model, reader.genesis.model, temporary_folder)
         else:
-            write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, task=None)])
+            write_atomically(
+                temporary_folder / "model.safetensors", [_encode_tensors(reader.genesis, model, task=None)]
+            )
         if study is not None and reader.study_proof is not None:
-            write_study(study, reader.study_proof, partial)
+            write_study(study, reader.study_proof, temporary_folder)
 
-        card = partial / CARD
-        library_card = card.read_text(encoding="utf-8") if card.exists() else ""
-        write_atomically(card, [build_card(reader, manifest, results, library_card, sites).encode()])
+        card_file = temporary_folder / CARD
+        library_card = card_file.read_text(encoding="utf-8") if card_file.exists() else ""
+        write_atomically(card_file, [build_card(reader, manifest, results, library_card, sites).encode()])
 
-        write_atomically(partial / GENESIS, [encode(reader.genesis)])
-        write_atomically(partial / VECTOR, [encode_model(model)])
-        write_blocks(reader, manifest["height"], partial / BLOCKS)
+        write_atomically(temporary_folder / GENESIS, [encode(reader.genesis)])
+        write_atomically(temporary_folder / VECTOR, [encode_model(model)])
+        write_blocks(reader, manifest["height"], temporary_folder / BLOCKS)
 
-        for path in sorted(partial.rglob("*")):
+        for path in sorted(temporary_folder.rglob("*")):
             if path.is_file():
-                shutil.copymode(card, path)  # safetensors writes files that only their owner can read
+                shutil.copymode(card_file, path)  # safetensors writes files that only their owner can read
 
         # The manifest lists the digests of the files above, and the signature covers the manifest.
-        manifest |= _describe_tensor_files(partial, reader.genesis, model)
-        manifest["files"] = hash_files(partial)
-        _write_manifest(partial / MANIFEST, manifest)
+        manifest |= _describe_tensor_files(temporary_folder, reader.genesis, model)
+        manifest["files"] = hash_files(temporary_folder)
+        _write_manifest(temporary_folder / MANIFEST, manifest)
         if study is not None and study_folder is not None:
-            manifest = add_statuses(study, load_records(Status, study, study_folder), partial)
+            manifest = add_statuses(study, load_records(Status, study, study_folder), temporary_folder)
         if key is not None:
-            sign_folder(partial, key)
+            sign_folder(temporary_folder, key)
 
     return manifest
 
@@ -279,21 +281,21 @@ def _load_model(reader: ChainReader, height: int | None, *, rebuild: bool) -> tu
     if not 0 <= height <= reader.height:
         raise UsageError(f"There is no block {height} in {reader.name}; choose a height from 0 to {reader.height}.")
 
-    # Go back until a block's vectors are stored.
+    # Go back until a block's vectors are stored, and collect the blocks that must then be replayed.
     engine = UpdateEngine(reader.genesis)
-    lowest = 0 if rebuild else height
-    to_replay: list[Block] = []
-    for start in range(height, lowest - 1, -1):
-        block = _read_block(reader, start) if start else None
-        header = build_initial_state(reader.genesis).head.header if block is None else block.header
-        # Later models also depend on the moments of the server optimiser.
-        needed = (header.model,) if start == height else header.vectors
-        loaded = {digest: load_model(reader, engine, digest, start) for digest in needed}
-        vectors = {digest: vector for digest, vector in loaded.items() if vector is not None}
-        if len(vectors) == len(loaded):
+    lowest_height = 0 if rebuild else height
+    blocks_to_replay: list[Block] = []
+    for base_height in range(height, lowest_height - 1, -1):
+        base_block = _read_block(reader, base_height) if base_height > 0 else None
+        base_header = build_initial_state(reader.genesis).head.header if base_block is None else base_block.header
+
+        # Replaying from an earlier block also needs its other vectors, such as the moments of the server optimiser.
+        needed_digests = (base_header.model,) if base_height == height else base_header.vectors
+        base_vectors = _load_vectors(reader, engine, needed_digests, base_height)
+        if base_vectors is not None:
             break
-        if block is not None:
-            to_replay.append(block)
+        if base_block is not None:
+            blocks_to_replay.append(base_block)
     else:
         earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""
         raise DataError(
@@ -301,16 +303,28 @@ def _load_model(reader: ChainReader, height: int | None, *, rebuild: bool) -> tu
             "of the chain with that model."
         )
 
-    replay = ModelReplay(reader, header, vectors)
-    for block in reversed(to_replay):
-        missing = replay.advance(block)
-        if missing is not None:
+    replay = ModelReplay(reader, base_header, base_vectors)
+    for block in reversed(blocks_to_replay):
+        missing_data = replay.advance(block)
+        if missing_data is not None:
             raise DataError(
                 f"The model of height {block.height} is not stored in {reader.name} and cannot be recomputed "
-                f"({missing}); choose another height or a copy with payloads."
+                f"({missing_data}); choose another height or a copy with payloads."
             )
-        header = block.header
-    return block, replay.vectors[header.model]
+
+    if not blocks_to_replay:
+        return base_block, replay.vectors[base_header.model]
+    requested_block = blocks_to_replay[0]
+    return requested_block, replay.vectors[requested_block.header.model]
+
+
+def _load_vectors(
+    reader: ChainReader, engine: UpdateEngine, digests: Sequence[bytes], height: int
+) -> dict[bytes, Vector] | None:
+    """Return these checked vectors of the block at ``height`` by digest, or None if any of them is not stored."""
+    results = {digest: load_model(reader, engine, digest, height) for digest in digests}
+    vectors = {digest: vector for digest, vector in results.items() if vector is not None}
+    return vectors if len(vectors) == len(results) else None
 
 
 def _read_block(reader: ChainReader, height: int) -> Block:
@@ -343,13 +357,15 @@ def _build_manifest(
     task: Task | None,
     encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
+    """Return a model's manifest without its list of files. A task that knows its encoding overrides ``encoding``."""
+    # The light client has checked the block, so it knows all reconfigurations before it.
+    reconfigurations = reader.light_client.reconfigurations
     if task is not None and has_capability(task, ExplainedTask):
         encoding = task.get_encoding()
 
     manifest: dict[str, Any] = {
         **describe_format(FORMAT),
-        **describe_model(reader.genesis, None if block is None else block.certified_header, known),
+        **describe_model(reader.genesis, None if block is None else block.certified_header, reconfigurations),
         "how_to_check": list(HOW_TO_CHECK),
         "holds_frozen_tensors": encoding is not None if task is None else has_capability(task, ExportableTask),
     }

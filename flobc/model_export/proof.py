@@ -129,8 +129,8 @@ class ModelReport:
         else:
             sites = build_annotations(self.study).sites
 
-        changed = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
-        params = self.genesis.params if changed is None else changed.params
+        newest_configuration = self.reconfigurations[-1].header.next_configuration if self.reconfigurations else None
+        params = self.genesis.params if newest_configuration is None else newest_configuration.params
         return self.history.totals.build_table(params, sites, self.genesis.metric_name)
 
 
@@ -148,7 +148,7 @@ def write_blocks(reader: ChainReader, height: int, path: Path) -> None:
     with path.open("wb") as file:
         for number in range(reader.first, height + 1):
             block = reader.block(number)
-            if block is None:  # begin again after the gap
+            if block is None:  # the blocks must be consecutive, so discard those before the gap
                 file.seek(0)
                 file.truncate()
                 continue
@@ -214,20 +214,21 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     height = 0  # for errors, until the manifest is read
     try:
         _require_no_results(folder)
-        manifest, head, claimed = _read_manifest(folder)
+        manifest, head, claimed_reconfigurations = _read_manifest(folder)
         height = 0 if head is None else head.header.height
-        known = _certify_headers(genesis, claimed, head)
-        known = tuple(item for item in known if item.header.height < height)
+        # The model's own block may be a reconfiguration too, but only earlier ones apply to it.
+        certified_reconfigurations = _certify_headers(genesis, claimed_reconfigurations, head)
+        reconfigurations = tuple(item for item in certified_reconfigurations if item.header.height < height)
 
-        _validate_claims(manifest, describe_model(genesis, head, known))
+        _validate_claims(manifest, describe_model(genesis, head, reconfigurations))
         _validate_encoding(manifest, genesis)
         tensors = _check_tensors(folder, genesis, manifest)
-        history = _read_history(folder, genesis, head, known)
+        history = _read_history(folder, genesis, head, reconfigurations)
 
         study = _read_study(folder, genesis, federation_id)
         statuses: Mapping[str, Status] = {}
         if study is not None:
-            _validate_consented(study, height, known, history)
+            _validate_consented(study, height, reconfigurations, history)
             statuses = read_statuses(study, load_records(Status, study, folder))
 
         _validate_files(manifest["files"], hash_files(folder))
@@ -235,7 +236,8 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     except VersionError:
         raise
     except (UsageError, OSError) as error:
-        raise VerificationError(height, _RULE, f"{str(error).partition(';')[0]}.") from error
+        problem = str(error).partition(";")[0]  # without the advice that follows the semicolon
+        raise VerificationError(height, _RULE, f"{problem}.") from error
 
     if tensors is None:
         raise IncompleteError(
@@ -248,7 +250,7 @@ def verify_model(folder: Path, chain_id: bytes | None = None, federation_id: byt
     report = ModelReport(
         genesis=genesis,
         height=height,
-        reconfigurations=known,
+        reconfigurations=reconfigurations,
         tensors=tensors,
         history=history,
         head=None if head is None else compute_header_digest(head.header),
@@ -281,26 +283,29 @@ def _certify_headers(genesis: Genesis, claimed: Reconfigurations, head: Certifie
 
 def _build_inventory(folder: Path, report: ModelReport) -> Inventory:
     """Return what the checks have proven of a valid folder's files (CHAIN-41)."""
-    present = set(list_files(folder))
-    weights = set(filter(WEIGHTS.fullmatch, present))
-    certified = present.intersection(list_model_files(report.genesis.model))
-    proven = {GENESIS, VECTOR, BLOCKS, *weights, *certified}
+    present_files = set(list_files(folder))
+    weight_files = set(filter(WEIGHTS.fullmatch, present_files))
+    certified_files = present_files.intersection(list_model_files(report.genesis.model))
+    proven_files = {GENESIS, VECTOR, BLOCKS, *weight_files, *certified_files}
 
-    parts = {MANIFEST: "its fields that are not in the chain"}
-    parts |= {name: "its layout, versions and local paths" for name in certified if name.endswith("config.json")}
-    parts |= {name: "its metadata" for name in weights if not has_plain_header(folder / name)}
+    # Some files are proven only in part. Say for each what is not proven.
+    unproven_parts = {MANIFEST: "its fields that are not in the chain"}
+    unproven_parts |= {
+        name: "its layout, versions and local paths" for name in certified_files if name.endswith("config.json")
+    }
+    unproven_parts |= {name: "its metadata" for name in weight_files if not has_plain_header(folder / name)}
     if report.tensors.absent:
-        parts |= dict.fromkeys(weights, "its metadata, and the frozen tensors that it lacks")
+        unproven_parts |= dict.fromkeys(weight_files, "its metadata, and the frozen tensors that it lacks")
     if report.tensors.by_value:
-        parts |= dict.fromkeys(weights, "its metadata, and the names of some tensors")
+        unproven_parts |= dict.fromkeys(weight_files, "its metadata, and the names of some tensors")
     if len(report.history.heights) < report.height:
-        parts[BLOCKS] = "its first blocks are missing"
+        unproven_parts[BLOCKS] = "its first blocks are missing"
 
     if report.study is not None:
-        proven.update(_list_study_files(report.study), list_proven((folder / STUDY).read_bytes()))
-        proven.update(get_record_path(Status, name) for name in report.statuses)
-        parts |= list_missing(Status, report.study, report.statuses)
-    return build_inventory(present, proven, parts)
+        proven_files.update(_list_study_files(report.study), list_proven((folder / STUDY).read_bytes()))
+        proven_files.update(get_record_path(Status, name) for name in report.statuses)
+        unproven_parts |= list_missing(Status, report.study, report.statuses)
+    return build_inventory(present_files, proven_files, unproven_parts)
 
 
 def _read_release(folder: Path) -> str | None:
@@ -330,6 +335,7 @@ def _require_no_results(folder: Path) -> None:
 
 
 def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> StartedStudy | None:
+    """Return the folder's study after checking its proof and its copies of code and schema, or None if it has none."""
     if not (folder / STUDY).is_file():
         if federation_id is not None:
             raise DataError(f"the folder has no {STUDY}, so nothing ties this model to a federation")
@@ -337,22 +343,22 @@ def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> 
 
     study = read_study((folder / STUDY).read_bytes(), genesis, STUDY, federation_id)
 
-    agreed = _list_study_files(study)
-    present = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
-    compared = agreed.keys() | {name for name in present if not _is_metadata(name)}
-    for name in sorted(compared):
-        if name not in present or (folder / name).read_bytes() != agreed.get(name):
+    agreed_files = _list_study_files(study)
+    present_names = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
+    names_to_compare = agreed_files.keys() | {name for name in present_names if not _is_metadata(name)}
+    for name in sorted(names_to_compare):
+        if name not in present_names or (folder / name).read_bytes() != agreed_files.get(name):
             raise DataError(f"{name!r} is not the code or schema to which the sites consented")
     return study
 
 
-def _validate_consented(study: StartedStudy, height: int, known: Reconfigurations, history: History) -> None:
+def _validate_consented(study: StartedStudy, height: int, reconfigurations: Reconfigurations, history: History) -> None:
     """Check that the chain did no more than the sites consented to (STUDY-11)."""
     validate_height(study, height)
-    for configuration in filter(None, (item.header.next_configuration for item in known)):
+    for configuration in filter(None, (item.header.next_configuration for item in reconfigurations)):
         validate_configuration(study, configuration)
 
-    if known and known[0].header.height + 1 not in history.heights:
+    if reconfigurations and reconfigurations[0].header.height + 1 not in history.heights:
         raise DataError(f"a plan may have added trainers, and {BLOCKS} lacks the blocks that would show it")
     validate_trainers(study, history.trained)
 
@@ -362,10 +368,10 @@ def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None
     try:
         manifest = json.loads((folder / MANIFEST).read_bytes())
         read_format(FORMAT, manifest, MANIFEST)
-        manifest["files"] = {**manifest["files"]}
-        known = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
+        manifest["files"] = {**manifest["files"]}  # raises TypeError unless it is a mapping
+        reconfigurations = tuple(decode(CertifiedHeader, bytes.fromhex(item)) for item in manifest["reconfigurations"])
         if manifest["header"] is None:
-            return manifest, None, known
+            return manifest, None, reconfigurations
 
         header = decode(Header, bytes.fromhex(manifest["header"]))
         digest = compute_header_digest(header)
@@ -378,7 +384,7 @@ def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None
     except (ValueError, TypeError, KeyError, RecursionError, ProtocolError) as error:
         raise DataError(f"{MANIFEST} is damaged ({error})") from error
 
-    return manifest, CertifiedHeader(header, seals), known
+    return manifest, CertifiedHeader(header, seals), reconfigurations
 
 
 def _validate_claims(manifest: Mapping[str, Any], proved: Mapping[str, Any]) -> None:
@@ -396,28 +402,29 @@ def _validate_encoding(manifest: Mapping[str, Any], genesis: Genesis) -> None:
             raise DataError(f"the field {ENCODING} of {MANIFEST} differs from the chain")
 
 
-def _validate_files(listed: Mapping[str, str], actual: Mapping[str, str]) -> None:
-    for name in sorted(listed.keys() | actual.keys()):
-        if name not in actual:
+def _validate_files(manifest_digests: Mapping[str, str], actual_digests: Mapping[str, str]) -> None:
+    """Check that the folder's files and their digests are exactly those that the manifest lists."""
+    for name in sorted(manifest_digests.keys() | actual_digests.keys()):
+        if name not in actual_digests:
             raise DataError(f"the file {name!r} was removed after the export")
-        if name not in listed:
+        if name not in manifest_digests:
             raise DataError(f"the file {name!r} was added after the export")
-        if listed[name] != actual[name]:
+        if manifest_digests[name] != actual_digests[name]:
             raise DataError(f"the file {name!r} was changed after the export")
 
 
 def _validate_model_files(folder: Path, genesis: Genesis, manifest: Mapping[str, Any]) -> None:
     """Check tokenizer, chat template and adapter configuration (CHAIN-38). An export without the task has none."""
-    certified = list_model_files(genesis.model)
-    present = [name for name in list_files(folder) if name in certified or _OVERRIDING.fullmatch(name)]
-    if not certified or not (present or any(folder.glob("*config.json"))):
+    certified_files = list_model_files(genesis.model)
+    present_files = [name for name in list_files(folder) if name in certified_files or _OVERRIDING.fullmatch(name)]
+    if not certified_files or not (present_files or any(folder.glob("*config.json"))):
         return
 
-    other = find_other_file(folder, genesis.model)
-    if other is not None:
-        raise DataError(f"the file {other!r} is missing, or is not the one that the chain certifies")
-    for name in present:
-        if name not in certified and not manifest.get(CONVERTED):
+    differing_file = find_other_file(folder, genesis.model)
+    if differing_file is not None:
+        raise DataError(f"the file {differing_file!r} is missing, or is not the one that the chain certifies")
+    for name in present_files:
+        if name not in certified_files and not manifest.get(CONVERTED):
             raise DataError(f"the chain's model has no file {name!r}")
 
 
@@ -459,37 +466,43 @@ def read_folder_blocks(folder: Path) -> Iterator[Block]:
                 raise DataError(f"{BLOCKS} is damaged ({error})") from error
 
 
-def _read_history(folder: Path, genesis: Genesis, head: CertifiedHeader | None, known: Reconfigurations) -> History:
+def _read_history(
+    folder: Path, genesis: Genesis, head: CertifiedHeader | None, reconfigurations: Reconfigurations
+) -> History:
     """Check that the folder's blocks are certified, are linked and end with the model's, and sum up what they say."""
-    trained = Counter(dict.fromkeys(genesis.trainers, 0))
+    blocks_by_trainer = Counter(dict.fromkeys(genesis.trainers, 0))
     totals = SiteTotals()
     most_updates = 0
     heights = range(0)
-    headers = []
-    last = None
+    header_digests = []
+    last_header = None
 
     for block in read_folder_blocks(folder):
-        if last is not None and block.header.parent != compute_header_digest(last):
-            raise DataError(f"block {block.height} in {BLOCKS} does not follow block {last.height}")
-        require_quorum(genesis, known, block.header, block.certificate)
+        if last_header is not None and block.header.parent != compute_header_digest(last_header):
+            raise DataError(f"block {block.height} in {BLOCKS} does not follow block {last_header.height}")
+        require_quorum(genesis, reconfigurations, block.header, block.certificate)
         require_body(block)
 
-        last = block.header
-        headers.append(compute_header_digest(last))
-        heights = range(heights.start or block.height, block.height + 1)
-        trained.update({item.trainer for item in block.body.decisions})
+        last_header = block.header
+        header_digests.append(compute_header_digest(last_header))
+        first_height = heights.start or block.height  # the start is 0 only before the first block
+        heights = range(first_height, block.height + 1)
+        blocks_by_trainer.update({decision.trainer for decision in block.body.decisions})
         totals.add(read_block_measurements(block))
         for header in block.body.headers:
             most_updates = max(most_updates, header.updates)
 
-    if last is not None and (head is None or last != head.header):
+    if last_header is not None and (head is None or last_header != head.header):
         raise DataError(f"{BLOCKS} does not end with the model's block")
 
-    # An update states how many came before it, so deleted blocks matter only for trainers without a later update.
-    has_everyone = genesis.params.admission.mode == "allowlist" and not known and all(trained.values())
-    is_known = head is None or 1 in heights or has_everyone
-    epsilon = get_epsilon(genesis.params.privacy, most_updates) if is_known else None
-    return History(heights, tuple(headers), trained, totals, epsilon)
+    # Each update states how many its trainer has published. So epsilon is known even if older blocks were deleted,
+    # provided that the trainers never changed and each of them has an update in these blocks.
+    has_everyone = (
+        genesis.params.admission.mode == "allowlist" and not reconfigurations and all(blocks_by_trainer.values())
+    )
+    is_epsilon_known = head is None or 1 in heights or has_everyone
+    epsilon = get_epsilon(genesis.params.privacy, most_updates) if is_epsilon_known else None
+    return History(heights, tuple(header_digests), blocks_by_trainer, totals, epsilon)
 
 
 def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Reconfigurations) -> dict[str, Any]:
@@ -525,6 +538,7 @@ def describe_model(genesis: Genesis, block: CertifiedHeader | None, known: Recon
 
 
 def _describe_tensors(genesis: Genesis) -> dict[str, Any]:
+    """Return the manifest's lists of tensors: those in the vector with their coordinates, and the frozen ones."""
     in_vector = [
         {
             "name": tensor.name,

@@ -21,14 +21,23 @@ _TERMS = 60
 
 
 def compute_delta(epsilon: float, loss: float) -> float:
-    """Return the smallest delta for which updates with this privacy ``loss`` are (epsilon, delta)-private."""
+    """Return the smallest delta for which updates with this privacy ``loss`` are (epsilon, delta)-private.
+
+    For a standard normal N, and ``loss = sqrt(updates) / noise``::
+
+        delta = P(N > epsilon / loss - loss / 2) - exp(epsilon) * P(N > epsilon / loss + loss / 2)
+    """
     if loss <= 0:
         return 0.0
 
-    near = epsilon / loss - loss / 2
-    far = epsilon / loss + loss / 2
+    lower_point = epsilon / loss - loss / 2
+    upper_point = epsilon / loss + loss / 2
     # The second term is exp(epsilon) * P(N > far). Written like this, it neither overflows nor loses digits.
-    return max(0.0, erfc(near / sqrt(2)) / 2 - exp(-near * near / 2) / sqrt(2 * pi) * _compute_mills_ratio(far))
+    return max(
+        0.0,
+        erfc(lower_point / sqrt(2)) / 2
+        - exp(-lower_point * lower_point / 2) / sqrt(2 * pi) * _compute_mills_ratio(upper_point),
+    )
 
 
 def _compute_mills_ratio(x: float) -> float:

@@ -68,7 +68,7 @@ def _seed_library(library: str, seed: int) -> None:
         for index, generator in enumerate(list_torch_generators()):
             seed_generator(generator, separate_seed(seed, f"torch/{index}"))
     elif library == "torch.cuda":
-        for index, generator in enumerate(list_torch_generators()[1:]):
+        for index, generator in enumerate(list_torch_generators()[1:]):  # the first one is the CPU's
             seed_generator(generator, separate_seed(seed, f"cuda/{index}"))
     elif library == "random":
         random.seed(_widen(separate_seed(seed, "python")))
@@ -130,8 +130,8 @@ def _find_twister_words() -> int:
     """Return the byte at which the words begin in the state of a CPU generator."""
     # torch does not document where the words are. But after a known seed they are the standard ones, so search them.
     torch = sys.modules["torch"]
-    standard = np.random.RandomState(0).get_state(legacy=False)["state"]["key"].astype(np.uint64).tobytes()
-    start: int = torch.Generator().manual_seed(0).get_state().numpy().tobytes().find(standard)
+    standard_words = np.random.RandomState(0).get_state(legacy=False)["state"]["key"].astype(np.uint64).tobytes()
+    start: int = torch.Generator().manual_seed(0).get_state().numpy().tobytes().find(standard_words)
 
     if start < 0:
         raise UsageError(
@@ -159,16 +159,16 @@ def mixing_seeds(seed: int) -> Iterator[set[str]]:
     Yields:
         The names of the libraries that have been seeded. The set grows while the block runs.
     """
-    seeded: set[str] = set()
+    seeded_libraries: set[str] = set()
 
     def mix(library: str) -> None:
-        seeded.add(library)
+        seeded_libraries.add(library)
         _seed_library(library, separate_seed(seed, f"mixed/{_hash_state(library)}"))
 
     with observing_seeds(mix if isinstance(seed, SecretSeed) else None):
-        yield seeded
-    if seeded:
-        _warn_once(", ".join(f"{library}.{SEED_FUNCTIONS[library][0]}" for library in sorted(seeded)))
+        yield seeded_libraries
+    if seeded_libraries:
+        _warn_once(", ".join(f"{library}.{SEED_FUNCTIONS[library][0]}" for library in sorted(seeded_libraries)))
 
 
 @cache
@@ -192,16 +192,17 @@ def secret_defaults(seed: int) -> Iterator[set[str]]:
         yield set()
         return
 
-    with _RESTORING, mixing_seeds(seed) as seeded:
+    with _RESTORING, mixing_seeds(seed) as seeded_libraries:
         with GENERATOR_LOCK:
             seed_defaults(seed.derive("shared"))
-        yield seeded
+        yield seeded_libraries
 
 
 def validate_still_secret(seed: int) -> None:
     """Check that the default generators still follow from ``seed``, if it is secret.
 
-    The states of Python and NumPy have no room for a mark. They are public if two secrets lead to the same one.
+    A secret state of torch has a mark in its ``initial_seed``. The states of Python and NumPy have no room for one, so
+    they are remembered with their seeds. If two different secret seeds lead to the same state, that state is public.
 
     Raises:
         DataError: The task has replaced a secret state.

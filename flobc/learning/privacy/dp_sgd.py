@@ -104,15 +104,15 @@ def train_privately(
     Returns:
         The model after the step, as float32 of shape (D,).
     """
-    total = np.zeros(len(vector), np.int64)
+    gradient_sum = np.zeros(len(vector), np.int64)
     for gradients in get_gradient_task(task).iterate_gradients(vector, examples):
-        add_clipped(np.ascontiguousarray(gradients), STEPS / mechanism.clip, total)
+        add_clipped(np.ascontiguousarray(gradients), STEPS / mechanism.clip, gradient_sum)
 
-    noise_key = hashlib.sha256(secret + total.tobytes()).digest()
-    total += draw_noise(noise_key, len(total), mechanism.noise * STEPS)
+    noise_key = hashlib.sha256(secret + gradient_sum.tobytes()).digest()
+    gradient_sum += draw_noise(noise_key, len(gradient_sum), mechanism.noise * STEPS)
 
     factor = learning_rate / STEPS / max(len(examples), mechanism.count_least(len(vector)))
-    return (vector - factor * total).astype(np.float32)
+    return (vector - factor * gradient_sum).astype(np.float32)
 
 
 @kernel
@@ -161,15 +161,16 @@ def draw_noise(key: bytes, size: int, deviation: float) -> Int64s:
         size: How many numbers to return.
         deviation: Their standard deviation before rounding.
     """
-    pairs = -(-size // 2)
+    # Each pair of uniform numbers from 0 to 1, made of 8 bytes each, gives two normal numbers.
+    pairs = -(-size // 2)  # rounded up
     stream = hashlib.shake_256(key).digest(16 * pairs)
-    first, second = np.frombuffer(stream, "<u8").astype(np.float64).reshape(2, pairs) * 2.0**-64
+    radius_draws, angle_draws = np.frombuffer(stream, "<u8").astype(np.float64).reshape(2, pairs) * 2.0**-64
 
     # Half a step avoids the logarithm of 0, and ends the noise at sqrt(130 ln 2) = 9.49 standard deviations. A pair of
     # true normal numbers lies further out with probability 2^-65. So for n numbers in all rounds, the cut adds at most
     # (1 + e^epsilon) * n * 2^-66 to delta. For a million parameters and 1,000 rounds, this is 5e-11 at epsilon 1 and
     # 4e-8 at epsilon 8, which does not show in a delta of 1e-5.
-    radius = np.sqrt(-2 * np.log(first + 2.0**-65))
-    angle = 2 * np.pi * second
+    radius = np.sqrt(-2 * np.log(radius_draws + 2.0**-65))
+    angle = 2 * np.pi * angle_draws
     normal = np.concatenate([radius * np.cos(angle), radius * np.sin(angle)])[:size]
     return np.rint(deviation * normal).astype(np.int64)

@@ -51,7 +51,7 @@ _STEPS = 20
 """With fewer, a round spends more time on scoring than on training."""
 _SCORED_TOKENS = 256
 """Short chats share a pass of this many tokens. On a CPU, a token then costs 0.7 as much as in a chat of 55 alone."""
-_KEPT = "logits_to_keep"
+_LOGITS_OPTION = "logits_to_keep"
 _NEW_TOKENS = 256
 """An answer ends here if the model does not end it. On a CPU, a small model writes this many in about half a minute."""
 
@@ -133,7 +133,8 @@ class ChatTask(DataTask):
 
         keys = [examples[row : row + 1].digest() for row in range(len(examples))]
         sums = cache.sums
-        if any(key not in sums for key in keys):  # all again, because the last bits depend on which chats share a pass
+        # If any chat is not cached, all are scored again, because the last bits depend on which chats share a pass.
+        if any(key not in sums for key in keys):
             with self._explained(examples):
                 module = self._replica(vector, examples, seed=0).module.eval()
                 sums = dict(zip(keys, _score_each(module, examples, skips_prompts=self._skips_prompts), strict=True))
@@ -163,6 +164,7 @@ class ChatTask(DataTask):
         return self._get_pretrained(self._source).chat_tokenizer
 
     def _load_splits(self, source: DataSource) -> Splits:
+        """Load and tokenize the chats, and remember the person of each and the notes about the data."""
         path = resolve(self._options.path, source.directory)
         data = load_own(path, build_data_options(self._options, source.directory))
         if data.encoding["format"] != CHATS:
@@ -182,10 +184,10 @@ class ChatTask(DataTask):
         # Encoding may drop chats, so find the part, the person and the site of those that remain.
         part_numbers = np.repeat(range(len(parts)), list(map(len, parts)))[encoded.kept]
         rows = [np.flatnonzero(part_numbers == number) for number in range(len(parts))]
-        self._persons = tuple(np.concatenate(data.persons)[encoded.kept][each] for each in rows)
-        names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
-        groups = None if splits.groups is None else np.concatenate(names)[encoded.kept]
-        return build_splits([encoded.examples[each] for each in rows], rows, groups)
+        self._persons = tuple(np.concatenate(data.persons)[encoded.kept][part_rows] for part_rows in rows)
+        site_names: list[Any] = [splits.groups, splits.validation_groups, splits.test_groups]
+        groups = None if splits.groups is None else np.concatenate(site_names)[encoded.kept]
+        return build_splits([encoded.examples[part_rows] for part_rows in rows], rows, groups)
 
     def _load_few(self) -> Examples:
         """Return made-up tokens for the export's check, which would take minutes with long chats and a large model."""
@@ -207,22 +209,24 @@ class ChatTask(DataTask):
             yield from (_trim(batch, skips_prompts=self._skips_prompts) for batch in batches)
 
     def _build_module(self) -> nn.Module:
+        """Load the pretrained language model, and add a LoRA adapter unless all weights are tuned."""
         tuning = self._tuning
         if self._checkpoint is None:
             options = _choose_precision(tuning.base)
             self._checkpoint = self._get_pretrained(self._source).open_checkpoint("CausalLM", options)
 
         module: Any
-        module, drawn = self._checkpoint.load_model()
-        if drawn or "MaskedLM" in str(module.config.architectures):  # such a model would see the answers
+        module, random_weights = self._checkpoint.load_model()
+        # Weights that the checkpoint lacks would be random, and a masked language model would see the answers.
+        if random_weights or "MaskedLM" in str(module.config.architectures):
             raise UsageError(f"{self._options.model} is not a complete model that writes text; choose one for chats.")
-        self._skips_prompts = _KEPT in inspect.signature(module.forward).parameters
+        self._skips_prompts = _LOGITS_OPTION in inspect.signature(module.forward).parameters
 
         if tuning.method != ALL_WEIGHTS:
             lora = import_library("peft").LoraConfig(
                 task_type="CAUSAL_LM", r=tuning.rank, lora_alpha=2 * tuning.rank, target_modules="all-linear"
             )
-            module = add_adapter(module, lora, drawn)
+            module = add_adapter(module, lora, random_weights)
 
         if self._skips_prompts:
             module.register_forward_pre_hook(_keep_labelled_logits, with_kwargs=True)
@@ -247,12 +251,13 @@ def _keep_labelled_logits(_module: nn.Module, arguments: Any, inputs: dict[str, 
     labels = inputs.get("labels")
     if labels is None:
         return arguments, inputs
-    return arguments, {_KEPT: labels.shape[1], "use_cache": False, **inputs}
+    return arguments, {_LOGITS_OPTION: labels.shape[1], "use_cache": False, **inputs}
 
 
 def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = False) -> list[Sums]:
+    """Return the sums over the answers' tokens for each chat. Chats of similar length share a forward pass."""
     assert isinstance(examples.features, Mapping)
-    found: dict[int, Sums] = {}
+    sums_by_row: dict[int, Sums] = {}
     for rows in _group_by_length(np.sum(examples.features["attention_mask"], axis=1)):
         batch = _trim(load_batch(examples[rows], find_device(module), None), skips_prompts=skips_prompts)
         with torch.no_grad(), computing_distinct_tokens(module):
@@ -263,8 +268,10 @@ def _score_each(module: nn.Module, examples: Examples, *, skips_prompts: bool = 
             scores = outputs[is_answer].float()
             labels = targets[is_answer]
             loss = nn.functional.cross_entropy(scores, labels, reduction="sum")
-            found[row] = Sums(tokens=len(labels), loss=float(loss), predicted=int((scores.argmax(1) == labels).sum()))
-    return [found[row] for row in range(len(examples))]
+            sums_by_row[row] = Sums(
+                tokens=len(labels), loss=float(loss), predicted=int((scores.argmax(1) == labels).sum())
+            )
+    return [sums_by_row[row] for row in range(len(examples))]
 
 
 def _group_by_length(lengths: npt.NDArray[np.int64]) -> Iterator[npt.NDArray[np.int64]]:
@@ -343,27 +350,27 @@ class ExportedChatModel:
         question = torch.tensor([encode_question(self._tokenizer, chat)], device=self._module.device)
         length = question.shape[1]
         positions = getattr(self._module.config, "max_position_embeddings", length + _NEW_TOKENS)
-        room = min(_NEW_TOKENS, positions - length)
-        if room <= 0:
+        max_new_tokens = min(_NEW_TOKENS, positions - length)
+        if max_new_tokens <= 0:
             raise DataError(f"A question has {length} tokens, which leaves the model no room to answer; shorten it.")
 
-        configured_ends = np.ravel(self._module.generation_config.eos_token_id).tolist()
-        ends = [token for token in (*configured_ends, self._tokenizer.eos_token_id) if token is not None]
+        configured_end_tokens = np.ravel(self._module.generation_config.eos_token_id).tolist()
+        end_tokens = [token for token in (*configured_end_tokens, self._tokenizer.eos_token_id) if token is not None]
         with quietly():
             tokens = self._module.generate(
                 input_ids=question,
                 attention_mask=torch.ones_like(question),
-                max_new_tokens=room,
+                max_new_tokens=max_new_tokens,
                 do_sample=False,  # these replace the base's own settings
                 num_beams=1,
                 num_return_sequences=1,
                 repetition_penalty=1.0,
                 no_repeat_ngram_size=0,
-                eos_token_id=ends,
+                eos_token_id=end_tokens,
             )[0, length:].tolist()
 
-        if tokens[-1] not in ends:
-            logger.warning("An answer is cut after %d tokens, because the model did not end it.", room)
+        if tokens[-1] not in end_tokens:
+            logger.warning("An answer is cut after %d tokens, because the model did not end it.", max_new_tokens)
         return str(self._tokenizer.decode(tokens, skip_special_tokens=True)).strip()
 
     def measure(self, chats: Sequence[Chat], sites: Sequence[str]) -> list[dict[str, Any]]:
@@ -372,12 +379,12 @@ class ExportedChatModel:
         for warning in encoded.warnings:
             logger.warning("%s", warning)
 
-        scored = _score_each(self._module, encoded.examples)
+        sums_per_chat = _score_each(self._module, encoded.examples)
         by_site = defaultdict(list)
-        for index, sums in zip(encoded.kept, scored, strict=True):
+        for index, sums in zip(encoded.kept, sums_per_chat, strict=True):
             by_site[sites[index]].append(sums)
 
-        parts = [("all", scored)]
+        parts = [("all", sums_per_chat)]
         if len(set(sites)) > 1:
             parts += sorted(by_site.items())
 

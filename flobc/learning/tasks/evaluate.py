@@ -68,30 +68,38 @@ def evaluate_export(model: Path, data: Path, site_column: str = "", training: Tr
     if read_exported_encoding(model)["format"] == CHATS:
         return _evaluate_chats(model, data, site_column)
 
-    exported = ExportedModel(model)
-    if exported.encoding["format"] == FORMAT:
-        scored, sites = _score_tables(exported, data, site_column)
+    exported_model = ExportedModel(model)
+    if exported_model.encoding["format"] == FORMAT:
+        scored_examples, sites = _score_tables(exported_model, data, site_column)
     else:
-        scored, sites = _score_pictures(exported, data, site_column)
+        scored_examples, sites = _score_pictures(exported_model, data, site_column)
 
-    metrics, notes = choose_metrics(exported.encoding, scored.labels)
-    loss = choose_objective(exported.encoding)
-    task = TorchTask(model.name, _PassThrough, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
-    vector = task.initial_vector(0)
+    # The model's outputs are the features now, so a task whose model passes them through computes the metrics.
+    metrics, notes = choose_metrics(exported_model.encoding, scored_examples.labels)
+    loss = choose_objective(exported_model.encoding)
+    task = TorchTask(
+        model.name,
+        _PassThrough,
+        lambda _: Splits(scored_examples, scored_examples, scored_examples),
+        loss=loss,
+        metrics=metrics,
+    )
+    vector = task.initial_vector(seed=0)
 
-    overlap = find_overlap(exported, training, data)
+    overlap = find_overlap(exported_model, training, data)
     for warning in overlap.list_warnings():
         logger.warning("%s", warning)
     if overlap.unknown:
         notes.append(f"FLoBC cannot tell whether examples of {', '.join(overlap.unknown)} trained this model")
 
+    # Of data that has trained the model, only the test examples give unbiased results, so they are measured apart.
     test_rows = []
-    tested = {name: splits for name, splits in overlap.trained.items() if len(splits.test)}
-    if tested:
-        test = concatenate([exported.score_examples(splits.test) for splits in tested.values()])
-        groups = np.concatenate([_name_tested(name, splits) for name, splits in tested.items()])
+    splits_by_name = {name: splits for name, splits in overlap.trained.items() if len(splits.test)}
+    if splits_by_name:
+        test = concatenate([exported_model.score_examples(splits.test) for splits in splits_by_name.values()])
+        groups = np.concatenate([_name_tested(name, splits) for name, splits in splits_by_name.items()])
         test_rows = measure_all(task, vector, test, None if sites is None else groups)
-    return Results(measure_all(task, vector, scored, sites), notes, test_rows)
+    return Results(measure_all(task, vector, scored_examples, sites), notes, test_rows)
 
 
 def _evaluate_chats(model: Path, data: Path, site_field: str) -> Results:
@@ -123,33 +131,34 @@ def _score_tables(
         if name not in table.columns:
             raise DataError(f"{table.name} has no column {name!r}; it has {', '.join(list(table.columns)[:20])}.")
 
-    count = len(table)
+    num_rows = len(table)
     table, _ = drop_unlabelled(table, encoding.label, encoding.time)
-    if len(table) < count:
-        timed = f" or {encoding.time.name}" if encoding.time else ""
-        logger.warning("left out: %d rows without %s%s", count - len(table), encoding.label.name, timed)
+    if len(table) < num_rows:
+        or_time = f" or {encoding.time.name}" if encoding.time else ""
+        logger.warning("left out: %d rows without %s%s", num_rows - len(table), encoding.label.name, or_time)
     if encoding.time is not None:
         table = table.select(shuffle_for_survival(np.arange(len(table))).tolist())
 
-    scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_outcomes(table))
+    scored_examples = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_outcomes(table))
     changes = describe_suspected_codes(table, encoding) + encoding.describe_changes(table)
     for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data") + changes:
         logger.warning("%s", warning)
 
     if site_column:
-        return scored, np.array([cell or "(missing)" for cell in table.columns[site_column]])
-    return scored, np.array(table.files) if has_sites else None
+        return scored_examples, np.array([cell or "(missing)" for cell in table.columns[site_column]])
+    return scored_examples, np.array(table.files) if has_sites else None
 
 
 def _score_pictures(
     exported: ExportedModel, data: Path, site_column: str
 ) -> tuple[Examples, npt.NDArray[np.str_] | None]:
-    listed = list_folder(data, site_column) if data.is_dir() else []
-    if not listed or not exported.encoding.get("pictures"):
+    """Return the model's outputs for a folder of images with their labels, and each image's site if there are sites."""
+    images = list_folder(data, site_column) if data.is_dir() else []
+    if not images or not exported.encoding.get("pictures"):
         raise DataError(f"{data} has no folder of images for each class, or the model was not trained on image files.")
-    for warning in list_image_warnings(data, listed):
+    for warning in list_image_warnings(data, images):
         logger.warning("%s", warning)
 
-    labels = number_classes(data.name, np.array([each.label for each in listed]), exported.encoding["classes"])
-    scored = Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)
-    return scored, np.array([each.site for each in listed]) if site_column else None
+    labels = number_classes(data.name, np.array([image.label for image in images]), exported.encoding["classes"])
+    scored_examples = Examples(exported.score_pictures([Path(image.name) for image in images]).numpy(), labels)
+    return scored_examples, np.array([image.site for image in images]) if site_column else None

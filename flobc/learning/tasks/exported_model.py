@@ -25,8 +25,8 @@ from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, drop
 
 logger = logging.getLogger(__name__)
 
-_ROWS = 1024
-_LARGE_INPUTS = 16
+_ROWS_PER_BATCH = 1024
+_LARGE_INPUTS_PER_BATCH = 16
 """This many rows, and this many texts or images, are computed at once."""
 
 
@@ -68,7 +68,9 @@ class ExportedModel:
     def score_examples(self, examples: Examples) -> Examples:
         """Return examples from ``load_own`` with the model's outputs, of shape (N, outputs), as their features."""
         if self.encoding.get("pictures"):
-            outputs = self._score(np.asarray(examples[rows].features) for rows in _split(len(examples), _LARGE_INPUTS))
+            outputs = self._score(
+                np.asarray(examples[rows].features) for rows in _split(len(examples), _LARGE_INPUTS_PER_BATCH)
+            )
         else:
             outputs = self.score_rows(np.asarray(examples.features))
         return Examples(outputs.numpy(), examples.labels)
@@ -76,9 +78,9 @@ class ExportedModel:
     def score_rows(self, inputs: npt.NDArray[Any]) -> Tensor:
         """Return the outputs for the result of ``TableEncoding.encode``, of shape (N, outputs)."""
         if self._pretrained is None:
-            return self._score(inputs[rows] for rows in _split(len(inputs), _ROWS))
+            return self._score(inputs[rows] for rows in _split(len(inputs), _ROWS_PER_BATCH))
 
-        batches = [self._pretrained.encode_texts(inputs[rows]) for rows in _split(len(inputs), _LARGE_INPUTS)]
+        batches = [self._pretrained.encode_texts(inputs[rows]) for rows in _split(len(inputs), _LARGE_INPUTS_PER_BATCH)]
         for note in self._pretrained.describe_cuts(batches):
             logger.warning("%s", note)
         return self._score(batches)
@@ -95,9 +97,11 @@ class ExportedModel:
         for note in describe_changes([measure(file, str(file)) for file in files], self.encoding["shape"]):
             logger.warning("%s", note)
 
-        listed = [ImageFile(file, str(file), "") for file in files]
+        images = [ImageFile(file, str(file), "") for file in files]
         encode = self._encode_picture if self._pretrained is None else self._pretrained.encode_picture
-        return self._score(np.asarray(open_images(listed[rows], encode)) for rows in _split(len(files), _LARGE_INPUTS))
+        return self._score(
+            np.asarray(open_images(images[rows], encode)) for rows in _split(len(files), _LARGE_INPUTS_PER_BATCH)
+        )
 
     def _encode_picture(self, picture: Any) -> npt.NDArray[np.float32]:
         from flobc.learning.data.image_decoding import read_pixels  # noqa: PLC0415 - tables do not need Pillow
@@ -107,6 +111,7 @@ class ExportedModel:
         return (pixels - np.float32(self.encoding["mean"])) / np.float32(self.encoding["scale"])
 
     def _score(self, batches: Iterable[Any]) -> Tensor:
+        """Return the model's outputs for all batches, of shape (N, outputs). A batch is an array, or arrays by name."""
         module = self.module
         scores = []
         with torch.no_grad():

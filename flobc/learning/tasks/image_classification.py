@@ -33,12 +33,12 @@ from flobc.learning.tasks.models import (
 )
 from flobc.text.did_you_mean import suggest
 
-_SMALL: dict[str, ModelBuilder] = {
+_DIGIT_MODELS: dict[str, ModelBuilder] = {
     "cnn": build_small_cnn,
     "mlp": partial(build_mlp, 64, (64,), 10),
     "softmax": build_centred_softmax,
 }
-_LARGE: dict[str, ModelBuilder] = {
+_MNIST_MODELS: dict[str, ModelBuilder] = {
     "cnn": build_paper_cnn,
     "mlp": partial(build_mlp, 28 * 28, (128,), 10),
     "softmax": partial(build_softmax, 28 * 28, 10),
@@ -86,15 +86,15 @@ def load_images(name: str, source: DataSource) -> Splits:
     official_train = read_idx_pair(directory, "train")
     test = read_idx_pair(directory, "t10k")
 
-    held_back = len(official_train) // 6
-    train, validation = split_stratified(official_train, (len(official_train) - held_back, held_back))
+    num_validation = len(official_train) // 6
+    train, validation = split_stratified(official_train, (len(official_train) - num_validation, num_validation))
     return Splits(train, validation, test)
 
 
 def list_models(name: str) -> tuple[str, ...]:
     """Return the models and variants of ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
     variants = [variant.partition(":")[2] for variant in VARIANTS if variant.startswith(f"{name}:")]
-    models = _SMALL if name == "digits" else _LARGE
+    models = _DIGIT_MODELS if name == "digits" else _MNIST_MODELS
     return (*models, *variants)
 
 
@@ -108,16 +108,20 @@ def build_image_task(name: str, model: str) -> TorchTask:
     if variant is not None:
         return variant
 
-    known = list_models(name)
-    default = known[0]
-    chosen = model or default
-    if chosen not in known:
-        raise UsageError(f"The task {name} has no model {model!r}{suggest(model, known)} Use {', '.join(known)}.")
-    task_name = name if chosen == default else f"{name}:{chosen}"
+    model_names = list_models(name)
+    default = model_names[0]
+    model_name = model or default
+    if model_name not in model_names:
+        raise UsageError(
+            f"The task {name} has no model {model!r}{suggest(model, model_names)} Use {', '.join(model_names)}."
+        )
+    task_name = name if model_name == default else f"{name}:{model_name}"
 
     # Adam and batches of 32 for one epoch, like the published prototype.
     settings = TrainSettings(optimizer="adam", learning_rate=0.001, batch_size=32, epochs=1)
     if name == "digits":
         settings = replace(settings, learning_rate=0.005, batch_size=16, epochs=3)
-        return TorchTask(task_name, _SMALL[chosen], load_digits, settings, input_shape=(1, 8, 8))
-    return TorchTask(task_name, _LARGE[chosen], partial(load_images, name), settings, input_shape=(1, 28, 28))
+        return TorchTask(task_name, _DIGIT_MODELS[model_name], load_digits, settings, input_shape=(1, 8, 8))
+    return TorchTask(
+        task_name, _MNIST_MODELS[model_name], partial(load_images, name), settings, input_shape=(1, 28, 28)
+    )

@@ -104,7 +104,7 @@ class DataTask(TorchTask):
         super().__init__(str(options), self._build_module, self._load_splits, settings)
 
         self._pretrained: PretrainedModel | None = None
-        self._kept: Mapping[str, Any] | None = None  # an encoding that is not derived from the data
+        self._kept_encoding: Mapping[str, Any] | None = None  # an encoding that is not derived from the data
         self._options = options
         self._data: LoadedData | None = None
         self._table: tuple[Path, DataOptions] | None = None
@@ -146,9 +146,9 @@ class DataTask(TorchTask):
             DataError: The data is needed, but cannot be loaded.
         """
         with self._lock:
-            known = self._find_known(self._source)
-            if known is not None:
-                return known
+            known_encoding = self._find_known(self._source)
+            if known_encoding is not None:
+                return known_encoding
 
             if self._data is None and self._options.schema:
                 encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
@@ -158,12 +158,12 @@ class DataTask(TorchTask):
                 assert self._data is not None
                 encoding = self._data.encoding
 
-            whole = {**encoding, "model": self._choose_model(encoding)}
+            full_encoding = {**encoding, "model": self._choose_model(encoding)}
             if is_pretrained(self._options.model):
-                whole["tune"] = self._options.tune or TUNINGS[0]
+                full_encoding["tune"] = self._options.tune or TUNINGS[0]
                 if self._options.size:
-                    whole["image_size"] = int(self._options.size)
-            return whole
+                    full_encoding["image_size"] = int(self._options.size)
+            return full_encoding
 
     def get_chain_metric(self) -> ChainMetric:
         """Return the first metric of :func:`choose_metrics`, for which the encoding suffices."""
@@ -174,16 +174,16 @@ class DataTask(TorchTask):
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
         """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
-        self._kept = encoding
+        self._kept_encoding = encoding
 
     def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
         """Return the encoding that was kept or that the model to start from has, or None."""
-        if self._kept is None and self._options.start_from:
+        if self._kept_encoding is None and self._options.start_from:
             path = resolve(self._options.start_from, source.directory)
-            known = read_exported_encoding(path)
-            _require_same_model(self._options, known, path)
-            self._kept = known
-        return self._kept
+            exported_encoding = read_exported_encoding(path)
+            _require_same_model(self._options, exported_encoding, path)
+            self._kept_encoding = exported_encoding
+        return self._kept_encoding
 
     def initial_vector(self, seed: int) -> Vector:
         """Return an untrained model of shape (D,), or the exported one that the task starts from."""
@@ -239,10 +239,11 @@ class DataTask(TorchTask):
             return super()._load_few()
         except DataError:
             pretrained = self._find_pretrained(self._source)
-            is_known = self._options.schema or self._find_known(self._source)
-            if pretrained is None or not is_known:
+            has_encoding = self._options.schema or self._find_known(self._source)
+            if pretrained is None or not has_encoding:
                 raise
 
+        # The data is missing here, but the encoding is known, so make up two examples.
         encoding = self.get_encoding()
         classes = list_classes(encoding)
         labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
@@ -253,6 +254,7 @@ class DataTask(TorchTask):
         return Examples({"pixel_values": np.random.default_rng(0).normal(size=(2, *encoding["shape"]))}, labels)
 
     def _load_splits(self, source: DataSource) -> Splits:
+        """Load and encode the user's data. Also choose the loss and metrics that fit it, and collect notes."""
         options = self._options
         data_options = replace(build_data_options(options, source.directory), encoding=self._find_known(source))
         pretrained = self._find_pretrained(source)
@@ -306,34 +308,36 @@ class DataTask(TorchTask):
     def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
         """Return a warning if the model ``vector``, of shape (D,), misses a class or is no better than a constant."""
         classes = list_classes(self.get_encoding())
-        missed = []
+        missed_warnings = []
         if classes and len(test) and test.labels.ndim == 1:
             is_weighted = bool(self._options.class_weight)
-            found = self._compare_with_constant(vector, test).count_found()
-            missed = describe_missed_classes(
-                found, test.labels, classes, is_weighted=is_weighted, is_private=is_private
+            correct_per_class = self._compare_with_constant(vector, test).count_found()
+            missed_warnings = describe_missed_classes(
+                correct_per_class, test.labels, classes, is_weighted=is_weighted, is_private=is_private
             )
-        return missed or super().list_advice(vector, test)
+        return missed_warnings or super().list_advice(vector, test)
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
         """Return the name of the model, which must be able to read data with this encoding."""
-        chosen = self._options.model
-        if is_pretrained(chosen) and "columns" in encoding and not has_text(encoding):
-            raise UsageError(f"The schema has no text for {chosen}; write one with flobc data describe --text COLUMN.")
-        if is_pretrained(chosen):
-            return chosen
+        requested_model = self._options.model
+        if is_pretrained(requested_model) and "columns" in encoding and not has_text(encoding):
+            raise UsageError(
+                f"The schema has no text for {requested_model}; write one with flobc data describe --text COLUMN."
+            )
+        if is_pretrained(requested_model):
+            return requested_model
 
         if has_text(encoding):
             raise UsageError(f"The schema has a text, which needs a pretrained model, such as --model {TEXT_MODEL}.")
         models = IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else TABLE_MODELS
-        if chosen not in ("", *models):
+        if requested_model not in ("", *models):
             raise UsageError(
-                f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}, or a pretrained "
-                "model as OWNER/NAME."
+                f"This data has no model {requested_model!r}{suggest(requested_model, models)} Use "
+                f"{', '.join(models)}, or a pretrained model as OWNER/NAME."
             )
 
         default = "linear" if has_time(encoding) else models[0]
-        return chosen or default
+        return requested_model or default
 
     def _build_module(self) -> nn.Module:
         return build_module(self.get_encoding(), self._find_pretrained(self._source))
@@ -389,14 +393,15 @@ def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics,
     if not len(labels) or labels.ndim != 1:
         return (), []
 
-    share, frequent = find_most_frequent(labels)
+    share, frequent_class = find_most_frequent(labels)
     metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
     notes = []
     if share > UNBALANCED:
         metrics["balanced_accuracy"] = "balanced_accuracy"
     if len(classes) == 2:
-        metrics |= build_ranking_metrics(1 - frequent)
-        notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
+        rare_class = 1 - frequent_class
+        metrics |= build_ranking_metrics(rare_class)
+        notes.append(f"average_precision is that of {classes[rare_class]!r}; guessing gives {1 - share:.4f}")
     return metrics, notes
 
 
@@ -423,7 +428,7 @@ def add_encoding(module: nn.Module, encoding: Mapping[str, Any]) -> nn.Module:
 
 def _build_untrained(encoding: Mapping[str, Any]) -> nn.Module:
     shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
-    outputs = len(list_classes(encoding)) or 1
+    outputs = len(list_classes(encoding)) or 1  # a number or a hazard is a single output
     size = int(np.prod(shape))
 
     if encoding["model"] == "cnn":

@@ -86,6 +86,7 @@ def _predict_pictures(exported: ExportedModel, data: Path) -> Predictions:
 
 
 def _predict_tables(exported: ExportedModel, encoding: TableEncoding, data: Path) -> Predictions:
+    """Predict a class, a number or a relative hazard for each row, and warn of columns that differ from training."""
     table = read_tables(data)
     outputs = exported.score_rows(encoding.encode(table))
 

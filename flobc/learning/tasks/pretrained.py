@@ -107,15 +107,15 @@ class PretrainedModel:
         if not self._image_size:
             return {}
 
-        own = getattr(self.config, "pretrained_cfg", None)
-        if own is None or own.get("fixed_input_size"):
+        timm_config = getattr(self.config, "pretrained_cfg", None)
+        if timm_config is None or timm_config.get("fixed_input_size"):
             raise UsageError(
                 f"{self._name} sets the size of its images itself; leave out --image-size, or choose a convolutional "
                 "timm model."
             )
 
-        shape = [own["input_size"][0], self._image_size, self._image_size]
-        return {"pretrained_cfg": {**own, "input_size": shape, "test_input_size": shape}}
+        shape = [timm_config["input_size"][0], self._image_size, self._image_size]
+        return {"pretrained_cfg": {**timm_config, "input_size": shape, "test_input_size": shape}}
 
     def encode_texts(self, texts: npt.NDArray[Any]) -> dict[str, npt.NDArray[np.int32]]:
         """Return ``input_ids`` and ``attention_mask`` for N texts, each of shape (N, most tokens)."""
@@ -149,18 +149,22 @@ class PretrainedModel:
         """
         if self._checkpoint is None:
             self._checkpoint = self.open_checkpoint(kind, self._build_head_options(kind, outputs))
-        module, drawn = self._checkpoint.load_model()
+        module, random_weights = self._checkpoint.load_model()
 
         tuning = parse_tuning(tune)
         if tuning.method != ALL_WEIGHTS:
-            # A head with the right number of classes is loaded, but it must learn the new classes too.
-            new = [*drawn, *_list_head(module)]
-            module = add_adapter(module, _build_lora(module, kind, new, tuning.rank), new)
+            # New weights are trained in full. So is a head that was loaded because it happens to have the right number
+            # of classes, since it must learn the new classes.
+            fully_trained_weights = [*random_weights, *_list_head(module)]
+            module = add_adapter(
+                module, _build_lora(module, kind, fully_trained_weights, tuning.rank), fully_trained_weights
+            )
 
         if kind == TEXTS:
             module.register_forward_pre_hook(drop_padding, with_kwargs=True)
         for weight in module.parameters():
-            if weight.dim() == 4 and not weight.requires_grad:  # in the layout of the batches (arrange_batches)
+            # Frozen convolutions get the memory layout that ``arrange_batches`` gives the images.
+            if weight.dim() == 4 and not weight.requires_grad:
                 weight.data = weight.data.contiguous(memory_format=torch.channels_last)
         return freeze_statistics(module)
 
@@ -188,14 +192,16 @@ def _list_head(model: Any) -> list[str]:
     return [name for name, parameter in model.named_parameters() if id(parameter) not in backbone]
 
 
-def _build_lora(model: nn.Module, kind: str, new: Sequence[str], rank: int) -> Any:
+def _build_lora(model: nn.Module, kind: str, fully_trained_weights: Sequence[str], rank: int) -> Any:
     """Return LoRA for every linear layer and ordinary convolution that is not trained in full."""
-    adaptable = (nn.Linear, nn.Conv2d, import_library("transformers.pytorch_utils").Conv1D)
-    own = tuple(f"{name}." for name in list_own_layers(model, new))
+    adaptable_types = (nn.Linear, nn.Conv2d, import_library("transformers.pytorch_utils").Conv1D)
+    fully_trained_prefixes = tuple(f"{name}." for name in list_own_layers(model, fully_trained_weights))
     targets = [
         name
         for name, layer in model.named_modules()
-        if type(layer) in adaptable and getattr(layer, "groups", 1) == 1 and not f"{name}.".startswith(own)
+        if type(layer) in adaptable_types
+        and getattr(layer, "groups", 1) == 1
+        and not f"{name}.".startswith(fully_trained_prefixes)
     ]
 
     task_type = "SEQ_CLS" if kind == TEXTS else None

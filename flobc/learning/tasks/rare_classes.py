@@ -43,8 +43,8 @@ def compute_class_weights(text: str, classes: Sequence[str], labels: Array) -> t
 
     if text == BALANCED:
         counts = np.bincount(labels, minlength=len(classes)).tolist()
-        present = sum(map(bool, counts))
-        return tuple(len(labels) / (present * count) if count else 1.0 for count in counts)
+        num_present = sum(map(bool, counts))
+        return tuple(len(labels) / (num_present * count) if count else 1.0 for count in counts)
 
     weights = dict.fromkeys(classes, 1.0)
     for item in text.split(","):
@@ -114,17 +114,21 @@ def describe_missed_classes(
         is_private: Whether it had differential privacy, which needs other advice.
     """
     counts = {label: count for label, count in enumerate(np.bincount(labels).tolist()) if count}
-    rare = [label for label, count in counts.items() if count <= _RARE * max(counts.values())]
-    answered = [label for label in counts if found[label]]
-    missed = [label for label in rare if counts[label] >= _FEWEST_TESTED and 2 * found[label] < counts[label]]
+    rare_classes = [label for label, count in counts.items() if count <= _RARE * max(counts.values())]
+    found_classes = [label for label in counts if found[label]]
+    missed_classes = [
+        label for label in rare_classes if counts[label] >= _FEWEST_TESTED and 2 * found[label] < counts[label]
+    ]
 
-    is_constant = len(counts) > 1 and len(answered) == 1 and found[answered[0]] == counts[answered[0]]
+    is_constant = len(counts) > 1 and len(found_classes) == 1 and found[found_classes[0]] == counts[found_classes[0]]
     if is_constant:
-        name = classes[answered[0]]
+        name = classes[found_classes[0]]
         problem = f"always answers {name!r} on the test set" if len(classes) == 2 else f"finds no class but {name!r}"
-    elif missed:
-        shown = [f"{found[label]} of the {counts[label]} test examples of {classes[label]!r}" for label in missed]
-        problem = f"finds only {', '.join(shown[:_SHOWN])}{', ...' if len(shown) > _SHOWN else ''}"
+    elif missed_classes:
+        shown_phrases = [
+            f"{found[label]} of the {counts[label]} test examples of {classes[label]!r}" for label in missed_classes
+        ]
+        problem = f"finds only {', '.join(shown_phrases[:_SHOWN])}{', ...' if len(shown_phrases) > _SHOWN else ''}"
     else:
         return []
 
@@ -132,11 +136,11 @@ def describe_missed_classes(
         advice = "other weights"
     elif is_private:
         # Balanced weights are refused, and clipping undoes weights above 1.
-        frequent = max(counts, key=counts.__getitem__)
-        weight = f"{classes[frequent]}={min(counts.values()) / counts[frequent]:.2g}"
+        frequent_class = max(counts, key=counts.__getitem__)
+        weight = f"{classes[frequent_class]}={min(counts.values()) / counts[frequent_class]:.2g}"
         advice = f"--class-weight {shlex.quote(weight)}"
     else:
-        advice = f"--class-weight {BALANCED}" if rare else "another --learning-rate"
+        advice = f"--class-weight {BALANCED}" if rare_classes else "another --learning-rate"
     if is_private:
         advice += ", a larger --dp-epsilon"
 

@@ -146,7 +146,7 @@ def _import_file(path: Path, attribute: str) -> Task:
 
     namespace = vars(import_module(path.stem, folder))
     names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
-    if len({id(namespace[name]) for name in names}) == 1:
+    if len({id(namespace[name]) for name in names}) == 1:  # one task may have several names
         return _check_task(namespace[names[0]], f"{path}:{names[0]}")
 
     which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see `flobc docs own-model`"

@@ -149,8 +149,10 @@ class SimulatedSites(TorchTask):
             return vector
 
         train = _load_pooled(self._data_set, self._source).train
-        known = np.flatnonzero(train.labels[: len(train) // _EARLIER_SHARE] < _COMMON_CLASSES)
-        return self.train(vector, train[known], replace(self.default_settings, steps=_EARLIER_STEPS), seed).vector
+        earlier_rows = np.flatnonzero(train.labels[: len(train) // _EARLIER_SHARE] < _COMMON_CLASSES)
+        return self.train(
+            vector, train[earlier_rows], replace(self.default_settings, steps=_EARLIER_STEPS), seed
+        ).vector
 
 
 def _load_pooled(data_set: str, source: DataSource) -> Splits:
@@ -174,22 +176,22 @@ class _Part(NamedTuple):
 
 def _load_sites(data_set: str, options: SiteOptions, source: DataSource) -> Splits:
     """Give each example to one site. Together, the sites have the same examples for every seed."""
-    pooled = _choose_examples(data_set, options, source)
+    pooled_parts = _choose_examples(data_set, options, source)
 
     rng = np.random.Generator(np.random.PCG64(source.seed))
     shares = _draw_shares(options, rng)
-    parts = [_Part(examples, _draw_owners(examples.labels, shares, rng)) for examples in pooled]
+    parts = [_Part(examples, _draw_owners(examples.labels, shares, rng)) for examples in pooled_parts]
     if options.differ == "inputs":
         parts = [_rotate(part, options.sites - 1) for part in parts]
 
     train, validation, test = parts
-    mistaken = options.mistaken_site % options.sites
+    mistaken_site = options.mistaken_site % options.sites
     if options.mistake == "absent":
-        train, validation, test = (_leave_out(part, mistaken) for part in parts)
+        train, validation, test = (_leave_out(part, mistaken_site) for part in parts)
     elif options.mistake != "none":
-        train = _add_mistake(train, mistaken, options.mistake, rng)
-        validation = _add_mistake(validation, mistaken, options.mistake, rng)
-        test = _leave_out(test, mistaken)
+        train = _add_mistake(train, mistaken_site, options.mistake, rng)
+        validation = _add_mistake(validation, mistaken_site, options.mistake, rng)
+        test = _leave_out(test, mistaken_site)
 
     names = np.array([f"site-{site}" for site in range(options.sites)])
     return Splits(
@@ -218,8 +220,8 @@ def _choose_examples(data_set: str, options: SiteOptions, source: DataSource) ->
         # Both outcomes get half of the test set. Otherwise "never" would be right in 90 %.
         strata = [np.flatnonzero(test.labels == label) for label in (0, 1)]
 
-    repeated = np.concatenate([np.resize(rows, _TESTS // len(strata)) for rows in strata])
-    return [train, validation, test[repeated]]
+    repeated_rows = np.concatenate([np.resize(rows, _TESTS // len(strata)) for rows in strata])
+    return [train, validation, test[repeated_rows]]
 
 
 def _draw_shares(options: SiteOptions, rng: np.random.Generator) -> npt.NDArray[np.float64]:
@@ -253,6 +255,7 @@ def _leave_out(part: _Part, site: int) -> _Part:
 
 
 def _add_mistake(part: _Part, site: int, mistake: str, rng: np.random.Generator) -> _Part:
+    """Return the examples with one site's mistake: shifted ``codes``, shuffled ``labels``, or wrong ``units``."""
     is_wrong = part.owners == site
     pixels = np.array(part.examples.features)
     labels = np.array(part.examples.labels)

@@ -36,13 +36,13 @@ def compute_cox_loss(outputs: Tensor, labels: Tensor) -> Tensor:
     events = labels[:, 1].gather(0, order)
 
     # In this order, the patients at risk at a time are a prefix, which ends with the last one of that time.
-    at_risk = torch.searchsorted(latest_first, latest_first, right=True)
-    mean_risks = risks.logcumsumexp(0).gather(0, at_risk - 1) - at_risk.log()
-    excess = ((mean_risks - risks) * events).sum()  # over the loss of equal hazards
+    num_at_risk = torch.searchsorted(latest_first, latest_first, right=True)
+    mean_risks = risks.logcumsumexp(0).gather(0, num_at_risk - 1) - num_at_risk.log()
+    excess_loss = ((mean_risks - risks) * events).sum()  # over the loss of equal hazards
 
-    # The result has this value, but the gradient of ``excess``.
-    value = events.sum() * (1 + functional.elu(excess.detach() / events.sum().clamp(min=1)))
-    return (value + (excess - excess.detach())) / len(labels)
+    # The result has this value, but the gradient of ``excess_loss``.
+    value = events.sum() * (1 + functional.elu(excess_loss.detach() / events.sum().clamp(min=1)))
+    return (value + (excess_loss - excess_loss.detach())) / len(labels)
 
 
 COX = Objective(compute_cox_loss)

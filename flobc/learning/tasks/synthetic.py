@@ -62,7 +62,7 @@ class SyntheticOptions:
             )
 
         waits = (self.training_ms, self.scoring_ms)
-        if min(waits) < 0 or (any(waits) and not self.parameters):
+        if min(waits) < 0 or (any(waits) and self.parameters == 0):
             raise UsageError(
                 "The synthetic options training_ms and scoring_ms must not be negative. They work only together with "
                 f"the option parameters, for example parameters=20000. Found: {self}."

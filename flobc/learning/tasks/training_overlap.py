@@ -29,7 +29,7 @@ from flobc.learning.tasks.exported_model import ExportedModel
 from flobc.learning.tasks.rare_classes import compute_class_weights
 from flobc.learning.tasks.survival import compute_cox_loss
 
-_SAME_LOSS = 2e-6
+_LOSS_TOLERANCE = 2e-6
 """A relative difference of some roundings in float32, as another order of the examples causes."""
 _MAX_DIVISIONS = 70
 """There are this many ways to give some of eight validators one more example.
@@ -92,16 +92,18 @@ def find_overlap(model: ExportedModel, training: Training | None, data: Path) ->
     if training is None:
         return Overlap(unknown=[data.name])
 
-    whole = _examine(model, training, [data])
+    whole_overlap = _examine(model, training, [data])
     files = list_files(data)
-    if whole.trained or files in ([], [data]):
-        return whole
+    has_no_separate_files = files in ([], [data])
+    if whole_overlap.trained or has_no_separate_files:
+        return whole_overlap
 
-    parts = _examine(model, training, files)
-    return parts if parts.trained or parts.suspected else whole
+    file_overlap = _examine(model, training, files)
+    return file_overlap if file_overlap.trained or file_overlap.suspected else whole_overlap
 
 
 def _examine(model: ExportedModel, training: Training, paths: Sequence[Path]) -> Overlap:
+    """Divide the data at each path as the training would have, and sort it into recognised, suspected and unknown."""
     options = build_data_options(replace(training.options, schema=""), None)
     options = replace(options, encoding=model.encoding, encode_picture=model.pretrained_encoder)
 
@@ -132,25 +134,25 @@ def _gives_encoding(data: LoadedData, options: TaskUri) -> bool:
 
 def _gives_loss(model: ExportedModel, training: Training, splits: Splits) -> bool:
     """Return whether the validation examples give a loss that validators have stated, however they were divided."""
-    stated = list(training.losses)
-    if not any(stated) or not len(splits.validation):
+    stated_losses = list(training.losses)
+    if not any(stated_losses) or not len(splits.validation):
         return False
     losses = _compute_losses(model.score_examples(splits.validation), model, training.options, splits)
 
     # One validator had all examples, or all had equal parts, of which any may have had one example more.
-    size, rest = divmod(len(losses), len(stated))
-    choices_of_larger = islice(combinations(stated, rest), _MAX_DIVISIONS)
-    pooled_means = [(size * sum(stated) + sum(larger)) / len(losses) for larger in choices_of_larger]
-    if _is_among(losses, stated + pooled_means):
+    part_size, num_larger = divmod(len(losses), len(stated_losses))
+    choices_of_larger = islice(combinations(stated_losses, num_larger), _MAX_DIVISIONS)
+    pooled_means = [(part_size * sum(stated_losses) + sum(larger)) / len(losses) for larger in choices_of_larger]
+    if _is_among(losses, stated_losses + pooled_means):
         return True
 
     # Or each validator had the examples of one site.
     groups = splits.validation_groups
-    return groups is not None and all(_is_among(losses[groups == name], stated) for name in np.unique(groups))
+    return groups is not None and all(_is_among(losses[groups == name], stated_losses) for name in np.unique(groups))
 
 
 def _is_among(losses: npt.NDArray[np.float64], means: Sequence[float]) -> bool:
-    return any(mean and math.isclose(losses.mean(), mean, rel_tol=_SAME_LOSS) for mean in means)
+    return any(mean and math.isclose(losses.mean(), mean, rel_tol=_LOSS_TOLERANCE) for mean in means)
 
 
 def _compute_losses(
@@ -159,7 +161,8 @@ def _compute_losses(
     """Return each example's loss as a validator computes it."""
     outputs = torch.tensor(scored.features).double()
     labels = torch.tensor(scored.labels)
-    if has_time(model.encoding):  # each gets the loss of its batch, which is right if one validator had all examples
+    # Cox's loss exists only per batch, so each example gets its batch's loss. This is right if one validator had all.
+    if has_time(model.encoding):
         batches = zip(torch.split(outputs, EVALUATION_BATCH), torch.split(labels, EVALUATION_BATCH), strict=True)
         return torch.cat([compute_cox_loss(*batch).expand(len(batch[1])) for batch in batches]).numpy()
 

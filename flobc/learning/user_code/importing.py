@@ -79,14 +79,14 @@ def find_code(module: str, directory: Path) -> Code | None:
     if spec is None:
         return None
 
-    top = module.partition(".")[0]
+    top_package = module.partition(".")[0]
     places = spec.submodule_search_locations or filter(None, [spec.origin])
     for place in places:
         folder = Path(place).parent
         files = list(list_files(folder, module))
         if files:
             # The neighbours of an installed package are other libraries.
-            return collect(folder, files, within=top if folder.name in _INSTALLED else "")
+            return collect(folder, files, within=top_package if folder.name in _INSTALLED else "")
     return None
 
 
@@ -110,20 +110,20 @@ def collect(folder: Path, entries: Iterable[Path], within: str = "") -> Code:
         entries: The files to begin with.
         within: If given, only imports of this top-level package are followed.
     """
-    found: set[Path] = set()
-    waiting = list(entries)
-    while waiting:
-        file = waiting.pop()
-        if file in found:
+    found_files: set[Path] = set()
+    pending_files = list(entries)
+    while pending_files:
+        file = pending_files.pop()
+        if file in found_files:
             continue
-        found.add(file)
+        found_files.add(file)
 
         for module in _list_imports(file, folder):
             top = module.partition(".")[0]
             if top not in PACKAGES and within in ("", top):
-                waiting.extend(list_files(folder, module))
+                pending_files.extend(list_files(folder, module))
 
-    return Code(folder, tuple(sorted(found)), read_requirements(folder))
+    return Code(folder, tuple(sorted(found_files)), read_requirements(folder))
 
 
 def _list_imports(file: Path, folder: Path) -> Iterator[str]:
@@ -138,6 +138,7 @@ def _list_imports(file: Path, folder: Path) -> Iterator[str]:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
+            # A relative import starts at the file's package, and each dot after the first goes up one package.
             start = package[: max(len(package) - node.level + 1, 0)] if node.level else ()
             yield from (".".join(filter(None, (*start, node.module, alias.name))) for alias in node.names)
 
@@ -166,6 +167,7 @@ def read_requirements(folder: Path) -> tuple[str, ...]:
 
 
 def _read_requirements(file: Path, including: tuple[Path, ...]) -> Iterator[str]:
+    """Yield a file's requirements without comments, and follow its ``-r`` lines. ``including`` led to this file."""
     if file.resolve() in including:
         raise DataError(f"{file} includes itself; remove that line.")
 
@@ -257,7 +259,8 @@ def import_current(source: str, code: Code) -> object:
     _unload_stale_modules(code, contents)
 
     for file in code.files:
-        if _imported.get(file.resolve()) != contents[file.resolve()]:  # bytecode may be that of another version
+        # The cached bytecode of a new or changed file may be that of another version, so delete it.
+        if _imported.get(file.resolve()) != contents[file.resolve()]:
             with contextlib.suppress(OSError):
                 Path(importlib.util.cache_from_source(str(file))).unlink()
     importlib.invalidate_caches()
@@ -272,13 +275,15 @@ def _unload_stale_modules(code: Code, contents: Mapping[Path, bytes]) -> None:
     dotted_paths = (".".join(file.relative_to(code.folder).with_suffix("").parts) for file in code.files)
     names = {path.removesuffix(".__init__") for path in dotted_paths} & sys.modules.keys()
 
-    loaded = {name: Path(getattr(sys.modules[name], "__file__", None) or name).resolve() for name in sorted(names)}
-    for name, file in loaded.items():
+    file_by_module = {
+        name: Path(getattr(sys.modules[name], "__file__", None) or name).resolve() for name in sorted(names)
+    }
+    for name, file in file_by_module.items():
         if file not in contents and file not in _imported:
             raise UsageError(f"Python has already imported another module {name!r} ({file}); rename your own.")
 
     has_changed = any(_imported.get(file, content) != content for file, content in contents.items())
-    is_from_elsewhere = any(file not in contents for file in loaded.values())
+    is_from_elsewhere = any(file not in contents for file in file_by_module.values())
     if has_changed or is_from_elsewhere:
         for name in names:
             del sys.modules[name]
@@ -296,12 +301,12 @@ def import_module(module_name: str, folder: Path) -> ModuleType:
     except MissingExtraError:
         raise
     except Exception as error:  # the user's own module may raise anything
-        missing = error.name if isinstance(error, ModuleNotFoundError) else None
-        if missing is None:  # transformers raises a ModuleNotFoundError without a name
+        missing_module = error.name if isinstance(error, ModuleNotFoundError) else None
+        if missing_module is None:  # transformers raises a ModuleNotFoundError without a name
             raise UsageError(f"Importing {module_name!r} failed with {type(error).__name__}: {error}") from error
-        if module_name == missing or module_name.startswith(f"{missing}."):
+        if module_name == missing_module or module_name.startswith(f"{missing_module}."):
             raise UsageError(f"There is no module {module_name!r}; run this in the module's directory.") from error
-        raise UsageError(f"The module {module_name!r} needs {missing!r}, which is not installed.") from error
+        raise UsageError(f"The module {module_name!r} needs {missing_module!r}, which is not installed.") from error
 
 
 @contextlib.contextmanager

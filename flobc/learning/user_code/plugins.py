@@ -40,7 +40,7 @@ ATTACK_GROUP = "flobc.attacks"
 RULE_GROUP = "flobc.rules"
 ALLOW_VARIABLE = "FLOBC_ALLOW_RULES"
 _TYPES: dict[str, type] = {"int": int, "float": float, "bool": bool, "str": str}
-_given: dict[str, Callable[..., Any]] = {}
+_given_functions: dict[str, Callable[..., Any]] = {}
 """The rules that this program gave as functions, by their pinned names."""
 
 
@@ -86,12 +86,14 @@ def find_source(name: str, group: str, what: str, shipped: Collection[str] = ())
     if ":" in name:
         return name
 
-    installed = list_installed(group)
-    if name not in installed:
-        known = [*shipped, *installed]
-        choices = f"one of {', '.join(known)}, or " if known else ""
-        raise UsageError(f"There is no {what} {name!r}{suggest(name, known)} Use {choices}your own as module:object.")
-    return installed[name]
+    installed_sources = list_installed(group)
+    if name not in installed_sources:
+        known_names = [*shipped, *installed_sources]
+        choices = f"one of {', '.join(known_names)}, or " if known_names else ""
+        raise UsageError(
+            f"There is no {what} {name!r}{suggest(name, known_names)} Use {choices}your own as module:object."
+        )
+    return installed_sources[name]
 
 
 def require_code(source: str, directory: Path | None = None) -> Code:
@@ -141,28 +143,32 @@ def read_arguments(
         UsageError: An option is unknown, repeated, missing or invalid.
     """
     signature = inspect.signature(target)
-    known = dict(list(signature.parameters.items())[inputs:])
+    parameters = dict(list(signature.parameters.items())[inputs:])
 
     values = {}
     for option in filter(None, text.split(",")):
         key, _, value = option.partition("=")
-        if key not in known:
-            choices = f"Use {', '.join(known)}." if known else "It takes no options."
-            raise UsageError(f"The {what} has no option {key!r}{suggest(key, known)} {choices}")
+        if key not in parameters:
+            choices = f"Use {', '.join(parameters)}." if parameters else "It takes no options."
+            raise UsageError(f"The {what} has no option {key!r}{suggest(key, parameters)} {choices}")
         if key in values:
             raise UsageError(f"The option {key} of the {what} is given twice; give it once.")
-        values[key] = _read_value(value, known[key], f"{key} of the {what}", minimum)
+        values[key] = _read_value(value, parameters[key], f"{key} of the {what}", minimum)
 
     placeholders = [None] * inputs
     try:
         signature.bind(*placeholders, **values)
     except TypeError as error:
-        given = " with a context" if inputs else ""
-        raise UsageError(f"The {what} cannot be called{given} ({error}); see `flobc docs plugins`.") from error
+        with_context = " with a context" if inputs else ""
+        raise UsageError(f"The {what} cannot be called{with_context} ({error}); see `flobc docs plugins`.") from error
     return values
 
 
 def _read_value(text: str, parameter: inspect.Parameter, what: str, minimum: float) -> object:
+    """Parse an option's value as the type of its parameter's annotation or default, or else as a number.
+
+    ``what`` names the option in messages. A number must be finite and at least ``minimum``.
+    """
     annotation = getattr(parameter.annotation, "__name__", str(parameter.annotation))
     kind = _TYPES.get(annotation) or _TYPES.get(type(parameter.default).__name__)
     if kind is str:
@@ -194,22 +200,23 @@ def pin_rule(text: str) -> str:
     Raises:
         UsageError: There is no such rule, or it does not take these arguments.
     """
-    requested, _, digest = text.partition("#")
-    name, arguments = split_arguments(requested)
+    requested_rule, _, digest = text.partition("#")
+    name, arguments = split_arguments(requested_rule)
     source = find_source(name, RULE_GROUP, "rule")
 
-    ordered = ",".join(sorted(filter(None, arguments.split(","))))
-    pinned = str(PinnedRule(source, ordered, digest or require_code(source).compute_digest().hex()))
-    if parse_pinned(pinned) is None:
+    sorted_arguments = ",".join(sorted(filter(None, arguments.split(","))))
+    pinned_name = str(PinnedRule(source, sorted_arguments, digest or require_code(source).compute_digest().hex()))
+    if parse_pinned(pinned_name) is None:
+        digest_characters = 1 + 64  # "#" and the digest in hexadecimal
         raise UsageError(
             f"A chain cannot hold the name {text!r}; write module:object:key=value in ASCII, without spaces or '#', "
-            f"and with at most {MAX_NAME_BYTES - 65} characters."
+            f"and with at most {MAX_NAME_BYTES - digest_characters} characters."
         )
 
     allow_rules([source])
     # Load it now, so that wrong code or arguments are refused before a chain holds the name.
-    get_function(pinned)
-    return pinned
+    get_function(pinned_name)
+    return pinned_name
 
 
 def pin_function(function: Callable[..., Any]) -> str:
@@ -221,23 +228,27 @@ def pin_function(function: Callable[..., Any]) -> str:
     from flobc.learning.user_code import function_digest  # noqa: PLC0415 - no service needs it
 
     name = re.sub(r"\W", "", function_digest.find_function(function).__name__, flags=re.ASCII) or "rule"
-    plugin = _bind(function, name, "")
+    plugin = _bind(function, name, arguments="")
     digest = function_digest.compute_function_digest(function)
 
-    pinned = str(PinnedRule(source=f"{PROGRAM}:{name}", arguments="", digest=digest.hex()))
-    set_function(pinned, plugin)
-    _given[pinned] = function
-    return pinned
+    pinned_name = str(PinnedRule(source=f"{PROGRAM}:{name}", arguments="", digest=digest.hex()))
+    set_function(pinned_name, plugin)
+    _given_functions[pinned_name] = function
+    return pinned_name
 
 
 @contextmanager
 def explaining_changed_functions(params: ChainParams) -> Iterator[None]:
-    """Context manager: do not call a chain invalid if a function has changed since the chain got its digest."""
+    """Context manager: turn a VerificationError into a UsageError if a rule given as a function has changed.
+
+    Such a rule's digest covers the variables that it reads. If they have changed since the chain got the digest, the
+    failure is no sign of an invalid chain.
+    """
     try:
         yield
     except VerificationError as error:
         for rule in list_plugin_rules(params):
-            if str(rule) in _given and pin_function(_given[str(rule)]) != str(rule):
+            if str(rule) in _given_functions and pin_function(_given_functions[str(rule)]) != str(rule):
                 raise UsageError(
                     f"The chain cannot be verified, because variables that its rule {rule.source} reads have changed; "
                     "set them back, and keep arguments in a functools.partial and memory in context.state."
@@ -279,6 +290,7 @@ def load_own_rules(params: ChainParams) -> None:
 
 
 def _load_rule(source: str, directory: Path, rule: PinnedRule) -> Plugin:
+    """Import a rule and bind its arguments, but only if its files have the digest that the chain holds."""
     code = require_code(source, directory)
     digest = code.compute_digest().hex()
     if digest != rule.digest:

@@ -27,24 +27,24 @@ class References:
 
 def find_references(*roots: Any) -> References:
     """Follow functions and classes through the user's code. Installed libraries are not searched."""
-    found = References()
-    waiting = [("", root) for root in roots]
+    references = References()
+    pending_values = [("", root) for root in roots]
     seen: dict[int, Any] = {}  # holds each value, so that no other one can get its id
-    while waiting:
-        name, value = waiting.pop()
+    while pending_values:
+        name, value = pending_values.pop()
         if id(value) not in seen:
             seen[id(value)] = value
-            waiting += _visit(name, value, found)
-    return found
+            pending_values += _visit(name, value, references)
+    return references
 
 
-def _visit(name: str, value: Any, found: References) -> Iterator[tuple[str, Any]]:
-    """Add a value, or the names in its code, to ``found``. Yield the values that it refers to, with their names."""
+def _visit(name: str, value: Any, references: References) -> Iterator[tuple[str, Any]]:
+    """Add a value, or the names in its code, to ``references``. Yield each value that it refers to, with its name."""
     if inspect.isfunction(value):
         yield from list_enclosed(value)
         if _is_own(value.__module__):
             names = sorted(set(_list_names(value.__code__)))
-            found.names.update(names)
+            references.names.update(names)
             yield from _list_globals(value, names)
 
     elif inspect.ismethod(value):
@@ -58,7 +58,7 @@ def _visit(name: str, value: Any, found: References) -> Iterator[tuple[str, Any]
         yield from _list_class_attributes(value)
 
     elif not inspect.ismodule(value):
-        found.values.append((name, value))
+        references.values.append((name, value))
         if _is_own(type(value).__module__):
             yield name, type(value)
             yield from getattr(value, "__dict__", {}).items()

@@ -46,7 +46,10 @@ def decode_state(name: str, data: bytes) -> dict[Any, Any]:
 
 
 def _describe(value: Any, arrays: list[bytes]) -> Any:
-    """Return a value as JSON, and append the numbers of its arrays. Subclasses would come back as other types."""
+    """Return a value as JSON data, and append the bytes of its numpy arrays to ``arrays``.
+
+    Types must match exactly, because a subclass would be decoded as its base class.
+    """
     kind = type(value)
     if value is None or kind in (bool, int, float, str):
         return value

@@ -57,8 +57,8 @@ def find_task_code(text: str, directory: Path | None = None) -> Code | None:
     if name == SCRIPT:
         script = split_script_name(rest)[0]
         code = find_code(script, directory)
-        common = (directory / script).with_suffix(COMMON_SUFFIX)
-        return replace(code, files=(*code.files, common)) if code and common.is_file() else code
+        common_file = (directory / script).with_suffix(COMMON_SUFFIX)
+        return replace(code, files=(*code.files, common_file)) if code and common_file.is_file() else code
 
     if name == FLOWER:
         return _find_flower_code(directory / Path(split_flower_name(rest)[0]).expanduser())
@@ -96,8 +96,8 @@ def validate_same_code(name: str, digest: bytes) -> None:
     Raises:
         UsageError: The code is missing here, has no source, or has another digest.
     """
-    actual = compute_code_digest(name)
-    if digest and not actual:
+    local_digest = compute_code_digest(name)
+    if digest and not local_digest:
         raise UsageError(
             f"The code of the chain's task {name} is not in {Path.cwd()}; start in the task's folder, or use "
             "the task's image."
@@ -105,14 +105,14 @@ def validate_same_code(name: str, digest: bytes) -> None:
 
     module, colon, _ = name.partition(":")
     names_module = colon and module not in (*shipped_names(), DATA, SCRIPT, FLOWER)
-    if not actual and names_module and find_package(module, Path.cwd()):
+    if not local_digest and names_module and find_package(module, Path.cwd()):
         raise UsageError(f"The task {name} has no source here to compare with the chain's; provide its .py files.")
 
-    if actual != digest:
+    if local_digest != digest:
         raise UsageError(
             f"The code or the requirements of the task {name} differ from the chain's (digest "
-            f"{actual.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the files "
-            "with which the chain was created."
+            f"{local_digest.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the "
+            "files with which the chain was created."
         )
 
 
@@ -136,19 +136,20 @@ def warn_of_other_versions(name: str) -> None:
 
 
 def _find_flower_code(folder: Path) -> Code | None:
+    """Return the files and requirements of the Flower app in a folder, or None if it has no ``pyproject.toml``."""
     project = folder / PROJECT
     if not project.is_file():
         return None
 
     try:
-        declared = tomllib.loads(read_source(project).decode())
-        modules = [name.partition(":")[0] for name in declared["tool"]["flwr"]["app"]["components"].values()]
-        dependencies = [" ".join(line.split()) for line in declared["project"].get("dependencies", ())]
+        project_data = tomllib.loads(read_source(project).decode())
+        modules = [name.partition(":")[0] for name in project_data["tool"]["flwr"]["app"]["components"].values()]
+        dependencies = [" ".join(line.split()) for line in project_data["project"].get("dependencies", ())]
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(f"{project} does not describe a Flower app ({error!r}); compare it with flwr new.") from error
 
     code = collect(folder, [file for module in modules for file in list_files(folder, module)])
-    # Each once, because a site writes all of them into its requirements.txt.
+    # Remove duplicates, because a site also writes the app's dependencies into its requirements.txt.
     requirements = tuple(dict.fromkeys((*dependencies, *code.requirements)))
     # The whole file counts, because it holds the app's configuration.
     return Code(folder, (*code.files, project), requirements)
