@@ -33,20 +33,20 @@ from flobc.chain.summary import (
 )
 from flobc.chain.update_readers import describe_readers
 from flobc.errors import DataError
-from flobc.protocol.blocks import Backstop
+from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.report.html import build_html
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
 from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.study_proof.stored_study import read_annotations
 from flobc.text.formatting import build_table, escape_markdown
 
-SIMULATED = "results.json"
+SIMULATION_RESULTS_FILE = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
-_DIRECTIONS = {"loss": False, "perplexity": False, "accuracy": True, "dice": True, "r2": True}
+_HIGHER_IS_BETTER = {"loss": False, "perplexity": False, "accuracy": True, "dice": True, "r2": True}
 """Whether higher is better, for the test results that tasks have without being the chain's metric."""
 _SECOND_MS = 1000
 MAX_TRAINERS = 20
@@ -124,6 +124,56 @@ class _BlockChart:
     factor: int = 1
 
 
+class _LogReplay:
+    """Replays a chain's log, and adds up what the report says about its blocks.
+
+    Attributes:
+        state: The state after the records that were read so far.
+        start_height: The height at which the log begins. The blocks up to this height are not counted.
+        block_summaries: One summary for each block in the log.
+        trust_shares: For each of these blocks, every trainer's share of all trust after it.
+    """
+
+    def __init__(
+        self, genesis: Genesis, state: ChainState, tests: dict[int, dict[str, float]], annotations: Annotations
+    ) -> None:
+        self._genesis = genesis
+        self._tests = tests
+        self.state = state
+        self.start_height = state.height
+
+        self.block_summaries: list[BlockSummary] = []
+        self.trust_shares: list[dict[bytes, float]] = []
+        self.trainer_totals = TrainerTotals()
+        self.outcome_counts: Counter[str] = Counter()
+        self.contribution_totals = contribution.ContributionTotals(genesis)
+        self.notice_watch = NoticeWatch(state.params, sites=annotations.sites)
+
+    def read_log(self, reader: ChainReader, progress: Progress | None) -> None:
+        """Apply all records of the log, and count each block that they commit."""
+        bytes_since_last_block = 0
+        for step in fold_log(self.state, reader.records()):
+            bytes_since_last_block += len(step.record)
+            self.state = step.after
+            if step.is_recovery and not self.block_summaries:
+                self.start_height = self.state.height  # the blocks before the recovery were lost with their log
+
+            block = step.committed
+            if block is not None:
+                self._add_block(block, bytes_since_last_block)
+                bytes_since_last_block = 0
+                if progress is not None:
+                    progress(block.height, reader.height)
+
+    def _add_block(self, block: Block, log_bytes: int) -> None:
+        self.block_summaries.append(summarize_block(self._genesis, block, log_bytes, self._tests.get(block.height)))
+        self.trust_shares.append(get_trust_shares(self.state))
+        self.trainer_totals.add(block)
+        self.outcome_counts.update(map(explain_outcome, block.body.decisions))
+        self.notice_watch.add(block)
+        self.contribution_totals.add(contribution.estimate_block(block))
+
+
 def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annotations) -> tuple[str, ...]:
     absent = compute_attendance(state.params, state.core).list_notices()
     return tuple(list_sentences(watch.list_notices() + absent, annotations))
@@ -141,41 +191,16 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
         DataError: If the chain is damaged, or its log lacks the records of the newest blocks.
     """
     genesis = reader.genesis
-    state = reader.begin()
-    start = state.height
+    first_state = reader.begin()
     tests = reader.tests()
     annotations = read_annotations(reader, path)
 
-    rows: list[BlockSummary] = []
-    trust: list[dict[bytes, float]] = []
-    totals = TrainerTotals()
-    outcomes: Counter[str] = Counter()
-    tally = contribution.ContributionTotals(genesis)
-    watch = NoticeWatch(state.params, sites=annotations.sites)
-
-    log_bytes = 0
-    for step in fold_log(state, reader.records()):
-        log_bytes += len(step.record)
-        state = step.after
-        if step.is_recovery and not rows:
-            start = state.height  # the blocks before were lost with their log
-        block = step.committed
-        if block is None:
-            continue
-
-        rows.append(summarize_block(genesis, block, log_bytes, tests.get(block.height)))
-        trust.append(get_trust_shares(state))
-        totals.add(block)
-        outcomes.update(map(explain_outcome, block.body.decisions))
-        watch.add(block)
-        tally.add(contribution.estimate_block(block))
-
-        log_bytes = 0
-        if progress is not None:
-            progress(block.height, reader.height)
+    replay = _LogReplay(genesis, first_state, tests, annotations)
+    replay.read_log(reader, progress)
+    state = replay.state
     _require_whole_log(reader, state.height)
 
-    keys = annotations.sort_by_name(state.core.trainers)
+    trainer_keys = annotations.sort_by_name(state.core.trainers)
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
         head=state.head_digest.hex(),
@@ -186,28 +211,32 @@ def read_summary(reader: ChainReader, path: Path | None, progress: Progress | No
         policy=state.params.trust.policy,
         rule=state.params.aggregation.rule,
         readers=describe_readers(genesis, reader.light_client.reconfigurations),
-        blocks=tuple(rows),
-        trainers=tuple(totals.summarize(state, keys)),
-        outcomes=dict(outcomes.most_common()),
-        notices=_describe_notices(watch, state, annotations),
-        statement=_build_statement(tally, state, start),
+        blocks=tuple(replay.block_summaries),
+        trainers=tuple(replay.trainer_totals.summarize(state, trainer_keys)),
+        outcomes=dict(replay.outcome_counts.most_common()),
+        notices=_describe_notices(replay.notice_watch, state, annotations),
+        statement=_build_statement(replay.contribution_totals, state, replay.start_height),
         annotations=annotations,
-        trust={key: [shares.get(key) for shares in trust] for key in keys},
+        trust={key: [shares.get(key) for shares in replay.trust_shares] for key in trainer_keys},
         epsilons=compute_spending(state),
         virtual_ms={} if path is None else _load_virtual_times(path),
         sites=load_site_tests(annotations.run),
-        site_table=watch.build_table(genesis.metric_name),
+        site_table=replay.notice_watch.build_table(genesis.metric_name),
         masks=load_masks(annotations.run),
     )
 
 
 def _build_statement(
-    tally: contribution.ContributionTotals, state: ChainState, start: int
+    totals: contribution.ContributionTotals, state: ChainState, start_height: int
 ) -> contribution.Statement | str:
+    """Return the trainers' contributions, or a sentence that says why this chain has none.
+
+    The blocks up to ``start_height`` are not in the log, so the statement lists them as missing.
+    """
     obstacle = contribution.find_obstacle(state.params)
     if obstacle:
         return obstacle
-    return tally.build_statement(1, state.height, range(1, start + 1))
+    return totals.build_statement(first=1, last=state.height, missing=range(1, start_height + 1))
 
 
 def _require_whole_log(reader: ChainReader, log_height: int) -> None:
@@ -226,7 +255,7 @@ def _load_virtual_times(path: Path) -> dict[int, int]:
 
     if not path.is_dir():
         return {}
-    return load_json(path / SIMULATED, read, "delete it, or repeat the simulation") or {}
+    return load_json(path / SIMULATION_RESULTS_FILE, read, "delete it, or repeat the simulation") or {}
 
 
 def write_chain_report(summary: ChainSummary, output: Path, command: str) -> None:
@@ -257,7 +286,7 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
     texts = {
         "blocks.csv": build_rows_csv(blocks),
         "trainers.csv": build_rows_csv(trainers),
-        "report.json": build_json(_describe(summary, blocks, trainers)),
+        "report.json": build_json(_build_json_content(summary, blocks, trainers)),
         "report.md": page,
         "report.html": build_html(f"Chain {summary.chain[:12]}", page, svgs),
     }
@@ -273,7 +302,9 @@ def _build_trainer_row(summary: ChainSummary, trainer: TrainerSummary) -> dict[s
     }
 
 
-def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: list[dict[str, Any]]) -> dict[str, Any]:
+def _build_json_content(
+    summary: ChainSummary, blocks: list[dict[str, Any]], trainers: list[dict[str, Any]]
+) -> dict[str, Any]:
     """Return the content of ``report.json``: the rows of the CSV files, and everything else that the page shows."""
     curves = [summary.trust[trainer.key] for trainer in summary.trainers]
     data: dict[str, Any] = {
@@ -335,6 +366,7 @@ def _draw_block_charts(summary: ChainSummary, output: Path) -> Iterator[tuple[st
 
 
 def _build_metric_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
+    """Return the chart of the main metric on the test set, and as the validators measured it if they did."""
     metric = choose_metric(rows)
     curves: _Curves = [("test set, after the block", [row.test.get(metric) for row in rows])]
     if any(row.metric_name == metric for row in rows):
@@ -372,6 +404,7 @@ def _build_bytes_chart(rows: Sequence[BlockSummary]) -> _BlockChart:
 
 
 def _build_time_chart(summary: ChainSummary) -> _BlockChart:
+    """Return the chart of each round's duration. Only a simulation has the curve of virtual time."""
     certified_ms = [summary.virtual_ms.get(row.height) for row in summary.blocks]
     intervals_s = [
         None if now_ms is None else (now_ms - (last_ms or 0)) / _SECOND_MS
@@ -399,12 +432,15 @@ def _draw_sites(sites: SiteTests | None, output: Path) -> Iterator[tuple[str, st
         return
 
     metric = _choose_site_metric(sites)
-    shown = [result for result in sites.results if metric in result.values][: 2 * MAX_TRAINERS]
+    shown_results = [result for result in sites.results if metric in result.values][: 2 * MAX_TRAINERS]
 
     title = f"{_to_words(metric).capitalize()} at each site"
-    labels = AxisLabels(title, _to_words(metric), "", tuple(f"{result.site}, {result.model}" for result in shown))
-    values = [result.values[metric] for result in shown]
-    colours = ["C0" if result.model == "together" else "C1" for result in shown]
+    labels = AxisLabels(
+        title, _to_words(metric), "", tuple(f"{result.site}, {result.model}" for result in shown_results)
+    )
+    values = [result.values[metric] for result in shown_results]
+    # The model that the sites trained together gets the first colour, and each site's own model the second.
+    colours = ["C0" if result.model == "together" else "C1" for result in shown_results]
     draw_bars(labels, values, errors=None, path=output / "sites", colours=colours)
     yield title, "sites"
 
@@ -423,7 +459,7 @@ def _build_sites(table: SiteTable | None, tests: SiteTests | None) -> list[str]:
     return ["## Sites", "", describe_cells(table, tests), "", *build_table(*list_cells(table, tests)), ""]
 
 
-def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
+def _list_named_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
     """Return the contributions to show, each with the name of its trainer."""
     if isinstance(summary.statement, str):
         return []
@@ -433,36 +469,38 @@ def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.C
 
 def _draw_contributions(summary: ChainSummary, output: Path) -> list[str]:
     """Write the picture of the contributions if there are any. Return the names of the pictures that were written."""
-    shown = _name_contributions(summary)
-    if not shown:
+    named_contributions = _list_named_contributions(summary)
+    if not named_contributions:
         return []
 
     unit = "fall of the validators' loss, with one standard error"
-    labels = AxisLabels("Contribution by trainer", unit, "", tuple(name for name, _ in shown))
-    values = [item.value for _, item in shown]
-    errors = [item.error or 0.0 for _, item in shown]
+    labels = AxisLabels("Contribution by trainer", unit, "", tuple(name for name, _ in named_contributions))
+    values = [entry.value for _, entry in named_contributions]
+    errors = [entry.error or 0.0 for _, entry in named_contributions]
     draw_bars(labels, values, errors, output / "contribution")
     return ["contribution"]
 
 
 def _describe_contributions(summary: ChainSummary) -> list[str]:
+    """Return the Markdown lines of the section on contributions, or the sentence that says why there are none."""
     if isinstance(summary.statement, str):
         return [summary.statement]
 
-    shown = _name_contributions(summary)
+    named_contributions = _list_named_contributions(summary)
     lines = [contribution_statement.describe_range(summary.statement)]
-    if shown:
-        rows = [contribution_statement.list_cells(item, name) for name, item in shown]
+    if named_contributions:
+        rows = [contribution_statement.list_cells(entry, name) for name, entry in named_contributions]
         lines += ["", contribution_statement.MEANING, "", *build_table(contribution_statement.TITLES, rows)]
         lines += ["", "![Contribution by trainer](contribution.png)"]
 
-    hidden = len(summary.statement.contributions) - len(shown)
-    if hidden:
-        lines += ["", f"{hidden} more trainers are in `report.json`."]
+    num_hidden = len(summary.statement.contributions) - len(named_contributions)
+    if num_hidden:
+        lines += ["", f"{num_hidden} more trainers are in `report.json`."]
     return lines
 
 
 def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], command: str) -> str:
+    """Return the whole report as Markdown. ``pictures`` has each picture's title and its file name without suffix."""
     lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
     if summary.annotations.study is None:
         lines += ["The chain does not certify test results, or the names of sites and attacks.", ""]
@@ -492,9 +530,9 @@ def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], comm
 
 def choose_metric(rows: Sequence[BlockSummary]) -> str:
     """Return the metric that the report shows: the chain's, unless the test results have only others."""
-    tested = [name for row in rows for name in row.test if name != "loss"]
-    stated = (rows[0].metric_name if rows else None) or "loss"
-    return stated if stated in tested or not tested else tested[0]
+    tested_metrics = [name for row in rows for name in row.test if name != "loss"]
+    chain_metric = (rows[0].metric_name if rows else None) or "loss"
+    return chain_metric if chain_metric in tested_metrics or not tested_metrics else tested_metrics[0]
 
 
 def _describe_study(annotations: Annotations) -> list[tuple[str, str]]:
@@ -506,6 +544,7 @@ def _describe_study(annotations: Annotations) -> list[tuple[str, str]]:
 
 
 def _build_summary(summary: ChainSummary) -> list[str]:
+    """Return the Markdown lines of the table at the top of the page, with the chain's settings and totals."""
     rows = [
         *_describe_study(summary.annotations),
         ("task", summary.task),
@@ -529,41 +568,45 @@ def _build_summary(summary: ChainSummary) -> list[str]:
 def _describe_tests(summary: ChainSummary) -> list[tuple[str, str]]:
     """Return the summary's rows about the last and the best test result."""
     metric = choose_metric(summary.blocks)
-    tested = [row for row in summary.blocks if metric in row.test]
-    form = ".2%" if metric == "accuracy" else ".4f"
-    last = f"{tested[-1].test[metric]:{form}}" if tested else "not measured"
+    tested_blocks = [row for row in summary.blocks if metric in row.test]
+    number_format = ".2%" if metric == "accuracy" else ".4f"
+    last_text = f"{tested_blocks[-1].test[metric]:{number_format}}" if tested_blocks else "not measured"
 
-    stated = summary.metric
-    higher_is_better = stated.higher_is_better if stated and stated.name == metric else _DIRECTIONS.get(metric)
-    best = "-"
-    if tested and higher_is_better is not None:
+    chain_metric = summary.metric
+    higher_is_better = (
+        chain_metric.higher_is_better if chain_metric and chain_metric.name == metric else _HIGHER_IS_BETTER.get(metric)
+    )
+    best_text = "-"
+    if tested_blocks and higher_is_better is not None:
         choose_best = max if higher_is_better else min
-        best_row = choose_best(tested, key=lambda row: row.test[metric])
-        best = f"{best_row.test[metric]:{form}} after block {best_row.height}"
+        best_row = choose_best(tested_blocks, key=lambda row: row.test[metric])
+        best_text = f"{best_row.test[metric]:{number_format}} after block {best_row.height}"
 
-    return [(f"test {_to_words(metric)} of the last model", last), ("best", best)]
+    return [(f"test {_to_words(metric)} of the last model", last_text), ("best", best_text)]
 
 
 def _build_outcomes(summary: ChainSummary) -> list[str]:
+    """Return the Markdown section that counts updates by outcome, and blocks by backstop if any block needed one."""
     outcome_rows = [(name, str(count)) for name, count in summary.outcomes.items()]
     lines = ["## What happened to the updates", "", *build_table(("outcome", "updates"), outcome_rows), ""]
 
-    levels = Counter(Backstop[row.backstop.upper()] for row in summary.blocks)
-    if set(levels) - {Backstop.NONE}:
-        backstop_rows = [(BACKSTOPS[level], str(count)) for level, count in sorted(levels.items())]
+    backstop_counts = Counter(Backstop[row.backstop.upper()] for row in summary.blocks)
+    if any(level != Backstop.NONE for level in backstop_counts):
+        backstop_rows = [(BACKSTOPS[level], str(count)) for level, count in sorted(backstop_counts.items())]
         lines += [*build_table(("backstop", "blocks"), backstop_rows), ""]
     return lines
 
 
 def _build_rounds(summary: ChainSummary) -> list[str]:
-    closings = Counter(row.closing for row in summary.blocks)
-    closing_rows = [(_to_words(name), str(count)) for name, count in sorted(closings.items())]
+    """Return the Markdown sections that count how rounds closed and why updates were rejected."""
+    closing_counts = Counter(row.closing for row in summary.blocks)
+    closing_rows = [(_to_words(name), str(count)) for name, count in sorted(closing_counts.items())]
     lines = ["## How rounds closed", "", *build_table(("closed by", "blocks"), closing_rows), ""]
 
-    rejected: Counter[str] = Counter()
+    rejection_counts: Counter[str] = Counter()
     for row in summary.blocks:
-        rejected.update(row.rejected)
-    reason_rows = [(_to_words(reason), str(count)) for reason, count in sorted(rejected.items())]
+        rejection_counts.update(row.rejected)
+    reason_rows = [(_to_words(reason), str(count)) for reason, count in sorted(rejection_counts.items())]
 
     lines += ["## Why updates were rejected", ""]
     if reason_rows:
@@ -583,6 +626,7 @@ def _label(summary: ChainSummary, key: bytes) -> str:
 
 
 def _describe_trainers(summary: ChainSummary) -> list[str]:
+    """Return the Markdown lines of the table of trainers, with a note on the trainers that it leaves out."""
     rows = []
     for trainer in choose_trainers(summary):
         cells = [
@@ -602,7 +646,7 @@ def _describe_trainers(summary: ChainSummary) -> list[str]:
         titles = titles[: len(rows[0])]  # only a chain with differential privacy has the last column
     lines = build_table(titles, rows)
 
-    hidden = len(summary.trainers) - len(rows)
-    if hidden > 0:
-        lines += ["", f"{hidden} more, between the most and the least trusted, are in `trainers.csv`."]
+    num_hidden = len(summary.trainers) - len(rows)
+    if num_hidden > 0:
+        lines += ["", f"{num_hidden} more, between the most and the least trusted, are in `trainers.csv`."]
     return lines

@@ -79,6 +79,7 @@ def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estim
 
     span = maximum - minimum
     logit = math.log(share / (1 - share))
+    # The half width is converted with the derivative of the logit, which is 1 / (share * (1 - share)).
     logit_half_width = half_width / span / (share * (1 - share))
     low = minimum + span * float(special.expit(logit - logit_half_width))
     high = minimum + span * float(special.expit(logit + logit_half_width))

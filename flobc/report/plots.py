@@ -155,8 +155,8 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
 
     with drawing(_PANEL_INCHES[0] * columns, _PANEL_INCHES[1] * rows) as figure:
         figure.suptitle(labels.title)
-        places = figure.subplots(rows, columns, squeeze=False, sharey=True)
-        for axes, panel in itertools.zip_longest(places.flat, panels):
+        axes_grid = figure.subplots(rows, columns, squeeze=False, sharey=True)
+        for axes, panel in itertools.zip_longest(axes_grid.flat, panels):
             if panel is None:
                 axes.set_visible(False)
             else:
@@ -165,6 +165,7 @@ def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
 
 
 def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel) -> None:
+    """Draw a panel's lines, with its title, its axes, and a legend if a line has a name."""
     if labels.log_x:
         axes.set_xscale("log")
         ticks = sorted({x for line in panel.lines for x in line.xs})
@@ -189,20 +190,31 @@ def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel) -> None:
 
 
 def _draw_line(axes: Axes, line: Line, index: int) -> None:
-    colour = f"C{index % 10}"
+    """Draw one line: with error bars, as separate points, or as a curve with a band for its intervals.
+
+    ``index`` is the line's number in its panel. It selects the colour, the dashes and the marker.
+    """
+    colour = f"C{index % 10}"  # matplotlib has ten default colours; after these, the dashes change
     dash = _DASHES[index // 10 % len(_DASHES)]
     marker = _MARKERS[index % len(_MARKERS)]
 
     intervals = line.intervals or [None] * len(line.xs)
-    ends = [interval or (y, y) for interval, y in zip(intervals, line.ys, strict=True)]
+    interval_ends = [interval or (y, y) for interval, y in zip(intervals, line.ys, strict=True)]
 
     if line.bars:
         style = f"{marker}{dash}" if line.is_joined else marker
         # Rounding must not make a length negative.
-        below = [max(0.0, y - low) for (low, _), y in zip(ends, line.ys, strict=True)]
-        above = [max(0.0, high - y) for (_, high), y in zip(ends, line.ys, strict=True)]
+        errors_below = [max(0.0, y - low) for (low, _), y in zip(interval_ends, line.ys, strict=True)]
+        errors_above = [max(0.0, high - y) for (_, high), y in zip(interval_ends, line.ys, strict=True)]
         axes.errorbar(
-            line.xs, line.ys, [below, above], fmt=style, capsize=4, color=colour, label=line.name, markersize=5
+            line.xs,
+            line.ys,
+            [errors_below, errors_above],
+            fmt=style,
+            capsize=4,
+            color=colour,
+            label=line.name,
+            markersize=5,
         )
         return
 
@@ -213,8 +225,8 @@ def _draw_line(axes: Axes, line: Line, index: int) -> None:
     if len(line.xs) > _MAX_MARKERS:
         marker = ""
     axes.plot(line.xs, line.ys, dash, marker=marker, markersize=3, color=colour, label=line.name)
-    if any(low < high for low, high in ends):
-        lows, highs = zip(*ends, strict=True)
+    if any(low < high for low, high in interval_ends):
+        lows, highs = zip(*interval_ends, strict=True)
         axes.fill_between(line.xs, lows, highs, color=colour, alpha=0.15, linewidth=0)
 
 
@@ -260,18 +272,18 @@ def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> No
 
     with drawing(max(width, 6), max(height, 3)) as figure:
         figure.suptitle(labels.title)
-        places = figure.subplots(1, len(panels), squeeze=False)
+        axes_grid = figure.subplots(1, len(panels), squeeze=False)
         image = None
-        for axes, panel in zip(places.flat, panels, strict=True):
+        for axes, panel in zip(axes_grid.flat, panels, strict=True):
             values = [[math.nan if value is None else value for value in row] for row in panel.values]
             image = axes.imshow(values, aspect="auto", cmap="viridis", vmin=low, vmax=high)
             _write_cells(axes, panel, low, high)
             axes.set_title(panel.title)
             axes.set_xlabel(labels.x)
 
-        places.flat[0].set_ylabel(labels.y)
+        axes_grid.flat[0].set_ylabel(labels.y)
         if image is not None:
-            figure.colorbar(image, ax=places.ravel().tolist())
+            figure.colorbar(image, ax=axes_grid.ravel().tolist())
         _write(figure, path)
 
 
@@ -280,19 +292,20 @@ def draw_images(title: str, galleries: Sequence[Gallery], path: Path) -> None:
     max_rows = max(len(gallery.rows) for gallery in galleries)
     with drawing(_GALLERY_INCHES[0] * len(galleries) + 1, _GALLERY_INCHES[1] * max_rows + 1) as figure:
         figure.suptitle(title)
-        places = figure.subplots(1, len(galleries), squeeze=False)
-        for axes, gallery in zip(places.flat, galleries, strict=True):
+        axes_grid = figure.subplots(1, len(galleries), squeeze=False)
+        for axes, gallery in zip(axes_grid.flat, galleries, strict=True):
             _draw_gallery(axes, gallery)
         _write(figure, path)
 
 
 def _draw_gallery(axes: Axes, gallery: Gallery) -> None:
-    framed = [np.pad(images, _FRAME[: images.ndim], constant_values=255) for images in gallery.rows.values()]
-    strips = [np.concatenate(list(images), axis=1) for images in framed]
+    """Draw all images of a gallery as one mosaic, with white lines between them and a label beside each row."""
+    framed_rows = [np.pad(images, _FRAME[: images.ndim], constant_values=255) for images in gallery.rows.values()]
+    strips = [np.concatenate(list(images), axis=1) for images in framed_rows]
     axes.imshow(np.concatenate(strips), cmap="gray")
 
-    row_height = framed[0].shape[1]
-    axes.set_yticks([row_height * (index + 0.5) for index in range(len(framed))], list(gallery.rows))
+    row_height = framed_rows[0].shape[1]
+    axes.set_yticks([row_height * (index + 0.5) for index in range(len(framed_rows))], list(gallery.rows))
     axes.set_xticks([])
     axes.grid(visible=False)
     axes.set_title(gallery.title)
@@ -314,6 +327,7 @@ def draw_masks(title: str, pictures: Mapping[str, npt.NDArray[np.uint8]], path: 
             row[0].set_ylabel(name, parse_math=False)
             for axes in row:
                 axes.imshow(image, cmap="gray", interpolation="none")
+            # Each class gets one of ten colours and is half transparent. The background, class 0, is invisible.
             for axes, mask in zip(row[1:], masks, strict=True):
                 axes.imshow(mpl.colormaps["tab10"](mask % 10, alpha=0.5 * (mask > 0)), interpolation="none")
 
@@ -323,6 +337,7 @@ def draw_masks(title: str, pictures: Mapping[str, npt.NDArray[np.uint8]], path: 
 
 
 def _write_cells(axes: Axes, panel: HeatPanel, low: float, high: float) -> None:
+    """Label a heat map's rows and columns, and print each cell's value. The colours run from ``low`` to ``high``."""
     axes.grid(visible=False)
     axes.set_xticks(range(len(panel.columns)), panel.columns, rotation=40, ha="right", rotation_mode="anchor")
     axes.set_yticks(range(len(panel.rows)), panel.rows)

@@ -30,17 +30,18 @@ class Traffic:
 def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
     """Return the traffic of a trainer that takes part in every round, if the chain has this many validators.
 
-    A masked update's boxes are counted for the trainers of the genesis.
+    The trainer sends one update and receives one step, which is the encoded change of the model. Under secure
+    aggregation, an update also has one scalar for each pair of a trainer of the genesis and a validator.
     """
     step_bytes = build_step_coding(genesis).size_bytes
 
-    masked = find_masked_coding(genesis)
-    if masked is not None:
-        update_bytes = sum(masked.chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
+    masked_coding = find_masked_coding(genesis)
+    if masked_coding is not None:
+        update_bytes = sum(masked_coding.chunk_bytes) + SCALAR_BYTES * len(genesis.trainers) * validators
     elif genesis.params.payloads == "encrypted":
         update_bytes = step_bytes + count_keys_bytes(validators)
     else:
         update_bytes = step_bytes
 
-    bits = 8 * (update_bytes + step_bytes) / genesis.model.size
-    return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits, 4))
+    bits_per_parameter = 8 * (update_bytes + step_bytes) / genesis.model.size
+    return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits_per_parameter, 4))
