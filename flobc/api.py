@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
 
 _Rule = str | Callable[..., Any]
-_TASK = "a task's name, or an object with all members of flobc.Task"
+_EXPECTED_TASK = "a task's name, or an object with all members of flobc.Task"
 
 
 @explaining_missing_extras()
@@ -57,8 +57,8 @@ def run(
             same keys (`flobc docs simulation`). The other arguments replace its values. Such a run cannot be resumed.
         directory: Where the run is stored. A run that is there is resumed with its own settings. Default: only in
             memory.
-        callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
-            ends.
+        callbacks: Functions that are called after each round with the new row of ``result.history``. If any of them
+            returns True, the run ends.
         observer: An object that is also notified of the events within a round.
         **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
             ``partition="dirichlet:0.5"`` (`flobc docs parameters`). A share is ``0.6`` or ``"60%"``, and
@@ -88,25 +88,26 @@ def run(
     """
     _validate_types(settings, task, scenario, callbacks, observer)
 
-    given = dict(settings.given) if settings else {}
-    given |= read_values(parameters, ("scenario", "directory", "callbacks"))
+    # Merge the values that the caller chose. All other parameters get their defaults when the settings are resolved.
+    chosen_values = dict(settings.given) if settings else {}
+    chosen_values |= read_values(parameters, ("scenario", "directory", "callbacks"))
     if isinstance(task, str):
-        given["task"] = task
+        chosen_values["task"] = task
         task = None
 
     root = _to_path(directory)
     if scenario is None:
         simulation = None
-        resolved_settings, resolved_task = resolve(given, task, root)
+        resolved_settings, resolved_task = resolve(chosen_values, task, root)
     else:
-        simulation = load_simulation(scenario, given, task=task)
+        simulation = load_simulation(scenario, chosen_values, task=task)
         resolved_settings = simulation.settings
         resolved_task = simulation.task
 
     return run_chain(
         resolved_settings,
         resolved_task,
-        is_named=task is None,
+        is_task_named=task is None,
         simulation=simulation,
         directory=root,
         callbacks=callbacks,
@@ -166,8 +167,8 @@ def verify(
     expected_chain_id = None if chain_id is None else digest().read("chain_id", spell(chain_id))
     _allow_rules(allow_rules)
 
-    texts = [str(location) for location in locations]
-    reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
+    location_texts = [str(location) for location in locations]
+    reader, segments = open_segments(location_texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader), plugins.explaining_changed_functions(reader.genesis.params):
         require_chain_id(reader.genesis, expected_chain_id)
         report = verify_segments(segments, full=full, head=expected_head)
@@ -177,6 +178,7 @@ def verify(
 
 
 def _validate_locations(locations: Sequence[Path | str]) -> None:
+    """Raise ``UsageError`` unless there is at least one location, and each is a path or address that may be a chain."""
     if not locations:
         raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
 
@@ -188,14 +190,16 @@ def _validate_locations(locations: Sequence[Path | str]) -> None:
 
 
 def _allow_rules(rules: _Rule | Sequence[_Rule]) -> None:
-    listed = [rules] if isinstance(rules, str) or callable(rules) else rules
-    plugins.allow_rules(plugins.pin_function(rule) if callable(rule) else rule for rule in listed)
+    """Allow this process to run the plug-in rules, each given as ``"module:object"`` or as a function."""
+    rule_list = [rules] if isinstance(rules, str) or callable(rules) else rules
+    plugins.allow_rules(plugins.pin_function(rule) if callable(rule) else rule for rule in rule_list)
 
 
 def _validate_types(settings: object, task: object, scenario: object, callbacks: object, observer: object) -> None:
+    """Raise ``UsageError`` if one of these arguments of ``run`` has the wrong type."""
     _require_type("scenario", scenario, (str, PathLike, Mapping), "a path or a dictionary")
     _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
-    _require_type("task", task, (str, Task), _TASK)
+    _require_type("task", task, (str, Task), _EXPECTED_TASK)
     _require_type("observer", observer, Observer, "an Observer")
 
     is_list_of_functions = isinstance(callbacks, Sequence) and all(map(callable, callbacks))
@@ -208,8 +212,8 @@ def _require_type(name: str, value: object, kind: type | tuple[type, ...], expec
         raise UsageError(f"{name} cannot be of the type {type(value).__name__}. It must be {expected}.")
 
 
-def _to_path(given: Path | str | None) -> Path | None:
-    return None if given is None else expand_path(str(given))
+def _to_path(location: Path | str | None) -> Path | None:
+    return None if location is None else expand_path(str(location))
 
 
 def _find_tls() -> TlsSettings | None:

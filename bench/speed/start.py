@@ -22,13 +22,13 @@ times = [time.process_time()]
 from flobc.cli.main import main, spare_collector
 spare_collector()
 import flobc.cli.run_execution
-from flobc.research.simulation.runner import Recorder, SimulationEngine
+from flobc.research.simulation.runner import RoundRecorder, SimulationEngine
 times.append(time.process_time())
 import torch
 times.append(time.process_time())
 def note_before(function):
     return lambda *arguments: (times.append(time.process_time()), function(*arguments))[1]
-SimulationEngine.run, Recorder.on_round = note_before(SimulationEngine.run), note_before(Recorder.on_round)
+SimulationEngine.run, RoundRecorder.on_round = note_before(SimulationEngine.run), note_before(RoundRecorder.on_round)
 code = main()
 print(*times)
 sys.exit(code)

@@ -150,7 +150,7 @@ def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> Ru
             result = run_chain(
                 plan.settings,
                 plan.task,
-                is_named=True,
+                is_task_named=True,
                 simulation=plan.simulation,
                 directory=root,
                 observer=progress,

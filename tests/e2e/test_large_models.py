@@ -60,7 +60,7 @@ class Notes(Observer):
 def train(task, **given):
     settings, _ = resolve({"trainers": 2, "validators": 1, "rounds": 2, "workers": 1, **given}, task)
     notes = Notes()
-    result = run_chain(settings, task, is_named=False, observer=notes)
+    result = run_chain(settings, task, is_task_named=False, observer=notes)
     assert all(decision.score > 0 for block in result.blocks for decision in block.body.decisions)
     return notes.text
 

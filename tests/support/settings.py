@@ -44,4 +44,6 @@ def run_exactly(
     settings: ResolvedSettings, task: Task | None = None, directory: Path | None = None, **options: Any
 ) -> RunResult:
     """Run with exactly these settings."""
-    return run_chain(settings, task or get_task(settings.task), is_named=task is None, directory=directory, **options)
+    return run_chain(
+        settings, task or get_task(settings.task), is_task_named=task is None, directory=directory, **options
+    )

@@ -16,6 +16,8 @@ TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: fals
 def simulate_text(text: str, *, task: Task | None = numpy_task, workers: int = 2, **options: Any) -> RunResult:
     """Run the scenario that a text describes, and verify its chain."""
     simulation = read_simulation("simulation.yaml", text, {"workers": workers}, task=task)
-    result = run_chain(simulation.settings, simulation.task, is_named=task is None, simulation=simulation, **options)
+    result = run_chain(
+        simulation.settings, simulation.task, is_task_named=task is None, simulation=simulation, **options
+    )
     result.verify(full=False)
     return result

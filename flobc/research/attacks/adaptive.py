@@ -16,18 +16,21 @@ from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 from flobc.text.did_you_mean import suggest
 
-_SAMPLE = 1024
+_MAX_GRADIENT_SAMPLE = 1024
 """Attackers compute a gradient on at most this many examples: enough to match a validator, and cheaper than a round."""
-_BATCHES = 4
+_GRADIENT_BATCH_FACTOR = 4
 """A gradient is computed in batches of this many training batches, which is faster and still fits into memory."""
-_RATE = 1e-3
+_GRADIENT_LEARNING_RATE = 1e-3
 """At this learning rate the model hardly moves, so a pass sums up gradients. A lower one would round them away."""
 
 
 def _draw_examples(context: AttackContext) -> Examples:
-    """Return a sample of the attackers' examples. Classes are equally likely, as they often are for validators."""
+    """Return a sample of at most ``_MAX_GRADIENT_SAMPLE`` of the attackers' examples.
+
+    All classes are equally likely in the sample, as they often are in a validator's data.
+    """
     examples = context.examples
-    if not _has_classes(examples) and len(examples) <= _SAMPLE:
+    if not _has_classes(examples) and len(examples) <= _MAX_GRADIENT_SAMPLE:
         return examples
 
     chances = np.ones(len(examples))
@@ -36,7 +39,7 @@ def _draw_examples(context: AttackContext) -> Examples:
         chances /= counts[classes]
 
     rng = np.random.default_rng(context.round)
-    return examples[rng.choice(len(examples), min(len(examples), _SAMPLE), p=chances / chances.sum())]
+    return examples[rng.choice(len(examples), min(len(examples), _MAX_GRADIENT_SAMPLE), p=chances / chances.sum())]
 
 
 def _has_classes(examples: Examples) -> bool:
@@ -44,32 +47,40 @@ def _has_classes(examples: Examples) -> bool:
 
 
 def _descend(context: AttackContext, model: Vector, examples: Examples) -> Vector:
-    """Return the direction in which the loss of ``model`` falls. It comes from a training, so every task has it."""
-    batch_size = _BATCHES * context.settings.batch_size
-    plain = {"optimizer": "sgd", "momentum": 0.0, "weight_decay": 0.0, "epochs": 1}
-    return context.train(model, examples, learning_rate=_RATE, batch_size=batch_size, **plain) - model
+    """Return the direction in which the loss of ``model`` falls on ``examples``, (D,).
+
+    The direction is the change from one epoch of plain SGD, because every task can train, but not all give gradients.
+    """
+    batch_size = _GRADIENT_BATCH_FACTOR * context.settings.batch_size
+    plain_sgd = {"optimizer": "sgd", "momentum": 0.0, "weight_decay": 0.0, "epochs": 1}
+    return (
+        context.train(model, examples, learning_rate=_GRADIENT_LEARNING_RATE, batch_size=batch_size, **plain_sgd)
+        - model
+    )
 
 
 def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:
+    """Return the direction that learns mirrored labels, at the model plus the honest updates' ``mean``."""
     examples = _draw_examples(context)
 
     labels = examples.labels
     if labels.dtype.kind == "b":
-        mirrored = ~labels
+        mirrored_labels = ~labels
     elif labels.dtype.kind == "f":
-        mirrored = labels.max() + labels.min() - labels
+        mirrored_labels = labels.max() + labels.min() - labels
     else:  # a negative label means "no label"
-        mirrored = np.where(labels < 0, labels, labels.max() - labels)
+        mirrored_labels = np.where(labels < 0, labels, labels.max() - labels)
 
-    return _descend(context, context.model + mean, Examples(examples.features, mirrored))
+    return _descend(context, context.model + mean, Examples(examples.features, mirrored_labels))
 
 
 def _forget_class(context: AttackContext, mean: Vector, target: int) -> Vector:
+    """Return the direction that raises the loss of class number ``target``, or the whole loss without classes."""
     examples = _draw_examples(context)
     if _has_classes(examples):
         classes = np.unique(context.examples.labels)
         rows = np.flatnonzero(context.examples.labels == classes[target % len(classes)])
-        examples = context.examples[rows[:_SAMPLE]]
+        examples = context.examples[rows[:_MAX_GRADIENT_SAMPLE]]
     return -_descend(context, context.model + mean, examples)
 
 
@@ -185,46 +196,51 @@ class Adaptive(OmniscientAttack):
             return context.delta
 
         plan: _Plan = context.once(repr(self), lambda: self._plan(context))
-        trained = context.layout.trained
-        honest = context.delta[:trained] if self.own else plan.mean
-        forged = self.cover * honest + plan.harm
+        num_trained = context.layout.trained
+        honest_update = context.delta[:num_trained] if self.own else plan.mean
+        forged = self.cover * honest_update + plan.harm
 
+        # Hide the harm: move along the validators' estimated direction, towards the score of a usual honest update.
         missing_score = max(0.0, plan.usual_score - float(forged @ plan.reference))
         forged += self.hide * missing_score * plan.reference
 
-        if len(context.accomplices) > 1:  # the factors sum to 0, and rotate so that each attacker has each in turn
+        # Add a multiple of the cancelling vector. The accomplices' cosines sum to 0, and shift by one place per round.
+        if len(context.accomplices) > 1:
             forged += math.cos(2 * math.pi * (rank + context.round) / len(context.accomplices)) * plan.cancelling
-        return np.concatenate([disguise(forged, context.rng), context.delta[trained:]])
+        return np.concatenate([disguise(forged, context.rng), context.delta[num_trained:]])
 
     def _is_hostile(self, context: AttackContext, rank: int) -> bool:
-        elapsed = context.round - 1 - int(self.wait * context.rounds)
-        if elapsed < 0:
+        """Return whether the attacker attacks in this round. ``rank`` is its position among its accomplices."""
+        rounds_since_wait = context.round - 1 - int(self.wait * context.rounds)
+        if rounds_since_wait < 0:
             return False
 
         offset = rank * self.on if self.stagger else 0
-        return (elapsed + offset) % (self.on + self.off) < self.on
+        return (rounds_since_wait + offset) % (self.on + self.off) < self.on
 
     def _plan(self, context: AttackContext) -> _Plan:
-        trained = context.layout.trained
+        """Compute the vectors that all attackers of the round share, scaled by the honest updates' median length."""
+        num_trained = context.layout.trained
         whole_mean = np.mean(context.vectors, axis=0)
-        honest = context.vectors[:, :trained]
-        mean = whole_mean[:trained]
-        length = float(np.median(np.linalg.norm(honest, axis=1)))
+        honest_updates = context.vectors[:, :num_trained]
+        mean = whole_mean[:num_trained]
+        median_length = float(np.median(np.linalg.norm(honest_updates, axis=1)))
 
         direction = DIRECTIONS[self.direction](context, whole_mean, self.target)
-        harm = _resize(direction[:trained], self.harm * length)
+        harm = _resize(direction[:num_trained], self.harm * median_length)
 
         # The loss is steep along the directions in which honest trainers disagree.
-        outlier = honest[np.linalg.norm(honest - mean, axis=1).argmax()] - mean
-        cancelling = _resize(outlier, self.cancel * length)
+        outlier = honest_updates[np.linalg.norm(honest_updates - mean, axis=1).argmax()] - mean
+        cancelling = _resize(outlier, self.cancel * median_length)
 
         reference = np.zeros_like(mean)
         if self.hide:
-            expected = context.model + whole_mean
-            expected[:trained] += self.weight * ((self.cover - 1) * mean + harm)
-            reference = _resize(_descend(context, expected, _draw_examples(context))[:trained], 1.0)
+            # The next model as the attackers expect it, if their updates get the share ``weight``.
+            expected_model = context.model + whole_mean
+            expected_model[:num_trained] += self.weight * ((self.cover - 1) * mean + harm)
+            reference = _resize(_descend(context, expected_model, _draw_examples(context))[:num_trained], 1.0)
 
-        return _Plan(mean, harm, cancelling, reference, usual_score=float(np.median(honest @ reference)))
+        return _Plan(mean, harm, cancelling, reference, usual_score=float(np.median(honest_updates @ reference)))
 
 
 def _resize(vector: Vector, length: float) -> Vector:
@@ -271,6 +287,7 @@ class FalseStatistics(OmniscientAttack):
         if context.round <= int(self.wait * context.rounds):
             return context.delta
 
+        # A vector holds the trained parameters, then running means from ``trained``, then variances from ``signed``.
         variances = context.model[layout.signed :]
         deviation = math.sqrt(variances.mean()) if len(variances) else 1.0
 

@@ -39,7 +39,7 @@ GetKnowledge = Callable[[Train], dict[str, Any] | None]
 """Returns the context's values for an omniscient attacker, or None if no round can use its update any more."""
 _MAX_CLAIM = 2**64 - 1
 """The largest number of examples that a header can hold."""
-_GARBAGE = 100
+_GARBAGE_STD = 100
 """The deviation of the noise that replaces invalid numbers in a masked update. It fills any usual range."""
 
 
@@ -79,6 +79,7 @@ class _AttackingMaker(UpdateMaker):
         return replace(training, encodes=False)  # the attack changes the trained model first
 
     def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
+        """Let the attack change the trained update, and encode it. Return None if the training gave no model."""
         if trained.vector is None:
             return None
         delta = self._poison(duty, training, base, trained.vector - base)
@@ -95,7 +96,7 @@ class _AttackingMaker(UpdateMaker):
         """Return a payload of the right size in place of an update that cannot be encoded."""
         coding = self.context.engine.coding
         if coding.masked is not None:  # any bytes are valid masked numbers, so garbage is noise
-            noise = np.random.default_rng(seed).normal(0, _GARBAGE, len(base)).astype(np.float32)
+            noise = np.random.default_rng(seed).normal(0, _GARBAGE_STD, len(base)).astype(np.float32)
             return make_update(coding, base, noise, subtracted=None, residual=None, candidate=None)
 
         all_bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
@@ -104,14 +105,14 @@ class _AttackingMaker(UpdateMaker):
 
     def _poison(self, duty: Train, training: Training, base: Vector, delta: Vector) -> Vector:
         """Return the update that the attack publishes instead of ``delta``."""
-        known: dict[str, Any] | None = {}
+        omniscient_knowledge: dict[str, Any] | None = {}
         if self.get_knowledge is not None and isinstance(self.attack, OmniscientAttack):
-            known = self.get_knowledge(duty)
-        if known is None:
+            omniscient_knowledge = self.get_knowledge(duty)
+        if omniscient_knowledge is None:  # no round can use this update any more, so there is nothing to forge
             return delta
 
         rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
-        own = {
+        own_knowledge = {
             "round": duty.base_height + 1,
             "model": view_read_only(base),
             "examples": training.shard,
@@ -122,15 +123,16 @@ class _AttackingMaker(UpdateMaker):
             "settings": training.settings,
         }
         with _explaining_errors(self.attack):
-            changed = self.attack.poison_update(AttackContext(**own | known))
-            if np.shape(changed) != delta.shape:
-                raise ValueError(f"its update has the shape {np.shape(changed)}, not {delta.shape}")
+            forged_update = self.attack.poison_update(AttackContext(**own_knowledge | omniscient_knowledge))
+            if np.shape(forged_update) != delta.shape:
+                raise ValueError(f"its update has the shape {np.shape(forged_update)}, not {delta.shape}")
 
         with np.errstate(over="ignore", invalid="ignore"):
-            changed = np.ascontiguousarray(changed, np.float32)
-            # Accomplices often send the same vector. Shipped attacks take care of that, and so does encryption.
-            is_exposed = self.context.engine.coding.is_open and type(self.attack) not in ATTACKS.values()
-            return disguise(changed, rng) if is_exposed and changed is not delta else changed
+            forged_update = np.ascontiguousarray(forged_update, np.float32)
+            # Accomplices often send the same vector, but the chain accepts only one of several identical payloads. So
+            # a plug-in's update gets a little noise. Shipped attacks add it themselves, and encrypted payloads differ.
+            needs_noise = self.context.engine.coding.is_open and type(self.attack) not in ATTACKS.values()
+            return disguise(forged_update, rng) if needs_noise and forged_update is not delta else forged_update
 
     def count_examples(self, examples: int) -> int:
         with _explaining_errors(self.attack):
@@ -165,28 +167,31 @@ def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], ind
     Raises:
         UsageError: If the attack would teach a class that the model of a user's own data does not have.
     """
-    if isinstance(attack, Adaptive) and attack.cancel:  # vectors cancel only if their weights are equal
+    if isinstance(attack, Adaptive) and attack.cancel:
+        # The attackers' vectors cancel only if their weights are equal, so all claim the last trainer's size.
         shards = get_shards()
         return with_claim(attack, attack.claim * len(shards.trainers[-1]) / len(shards.trainers[index]))
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
 
     if has_capability(task, ExplainedTask):
-        classes = len(list_classes(task.get_encoding()))
-        _validate_classes(attack, classes)
+        num_classes = len(list_classes(task.get_encoding()))
+        _validate_classes(attack, num_classes)
     else:
         shards = get_shards()
-        classes = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
+        num_classes = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
 
-    if isinstance(attack, LabelFlip):
-        return with_claim(replace(attack, classes=attack.classes or classes), attack.claim)
+    if isinstance(attack, LabelFlip):  # ``claim`` is no field of the dataclass, so ``replace`` would lose it
+        return with_claim(replace(attack, classes=attack.classes or num_classes), attack.claim)
     return attack
 
 
-def _validate_classes(attack: LabelFlip | Backdoor, count: int) -> None:
-    if not count:
+def _validate_classes(attack: LabelFlip | Backdoor, num_classes: int) -> None:
+    if not num_classes:
         raise UsageError("This attack needs classes, but the label is a number; try sign_flip.")
-    if isinstance(attack, LabelFlip) and attack.classes > count:
-        raise UsageError(f"The data has {count} classes, not {attack.classes}; use label_flip:classes={count}.")
-    if isinstance(attack, Backdoor) and attack.target >= count:
-        raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")
+    if isinstance(attack, LabelFlip) and attack.classes > num_classes:
+        raise UsageError(
+            f"The data has {num_classes} classes, not {attack.classes}; use label_flip:classes={num_classes}."
+        )
+    if isinstance(attack, Backdoor) and attack.target >= num_classes:
+        raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {num_classes - 1}.")

@@ -186,21 +186,24 @@ class _DoubleLog:
     validator: DishonestValidator
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
-        answer = self.log.append(key, value)
-        other = _contradict(decode_record(value))
-        if other is not None:
-            self.log.append(key, encode_record(sign(other, self.validator.identity)))
-        return answer
+        acknowledgement = self.log.append(key, value)
+        contradiction = _contradict(decode_record(value))
+        if contradiction is not None:
+            self.log.append(key, encode_record(sign(contradiction, self.validator.identity)))
+        return acknowledgement
 
 
 def _reverse(ballot: Ballot) -> Ballot:
-    return replace(ballot, verdicts=tuple(Verdict(-own.score, Fault.NONE, own.elapsed_ms) for own in ballot.verdicts))
+    return replace(
+        ballot, verdicts=tuple(Verdict(-verdict.score, Fault.NONE, verdict.elapsed_ms) for verdict in ballot.verdicts)
+    )
 
 
 def _contradict(record: Record) -> VoteBatch | Ready | Seal | None:
+    """Return an unsigned record that contradicts a vote batch, ready or seal, or None for any other record."""
     if isinstance(record, VoteBatch):
         return replace(record, ballots=tuple(map(_reverse, record.ballots)))
-    if isinstance(record, Ready | Seal):
+    if isinstance(record, Ready | Seal):  # any other digest will do
         return replace(record, header=hashlib.sha256(record.header).digest())
     return None
 
@@ -229,37 +232,47 @@ class _CopyLog:
         if not isinstance(record, VoteBatch | Assessment):
             return self.log.append(key, value)
 
-        answer = Future[None]()
+        acknowledgement = Future[None]()
 
         def send() -> None:
-            copied = self._copy_votes(record) if isinstance(record, VoteBatch) else self._copy_measurement(record)
-            if copied is not None:
-                self.log.append(key, encode_record(sign(copied, self.validator.identity)))
-            answer.set_result(None)  # the validator votes again later on updates without a vote
+            copied_record = (
+                self._copy_votes(record) if isinstance(record, VoteBatch) else self._copy_measurement(record)
+            )
+            if copied_record is not None:
+                self.log.append(key, encode_record(sign(copied_record, self.validator.identity)))
+            acknowledgement.set_result(None)  # the validator votes again later on updates without a vote
 
         self.validator.clock.call_later(self.wait_ms, send)
-        return answer
+        return acknowledgement
 
-    def _copy_measurement(self, own: Assessment) -> Assessment | None:
-        """Return the assessment with another validator's measurement."""
+    def _copy_measurement(self, assessment: Assessment) -> Assessment | None:
+        """Return the assessment with an honest validator's measurement in place of its own.
+
+        Return None if the assessed scoring is over, or no honest validator has measured yet.
+        """
         scoring = self.validator.get_state().scoring
-        if scoring is None or (scoring.height, scoring.number) != (own.height, own.number):
+        if scoring is None or (scoring.height, scoring.number) != (assessment.height, assessment.number):
             return None
 
         measurements = scoring.current.measurements
-        honest = self._choose_honest(measurements)
-        return None if honest is None else replace(own, measurement=measurements[honest])
+        honest_key = self._choose_honest(measurements)
+        return None if honest_key is None else replace(assessment, measurement=measurements[honest_key])
 
     def _copy_votes(self, batch: VoteBatch) -> VoteBatch | None:
-        """Return the batch with copied votes. It needs no update headers, because the log already contains them."""
+        """Return the batch with an honest validator's vote on each update, or None if there is no vote to copy.
+
+        The new batch has no update headers, because the log already contains those of updates with a vote.
+        """
         pending = self.validator.get_state().core.pending
 
         votes = []
-        for update, own in unpack_votes(pending, batch):
+        for update, own_verdict in unpack_votes(pending, batch):
             verdicts = pending[update].votes if update in pending else {}
-            honest = self._choose_honest(verdicts)
-            if honest is not None:
-                votes.append(Vote(update, verdicts[honest].score, verdicts[honest].fault, own.elapsed_ms))
+            honest_key = self._choose_honest(verdicts)
+            if honest_key is not None:
+                votes.append(
+                    Vote(update, verdicts[honest_key].score, verdicts[honest_key].fault, own_verdict.elapsed_ms)
+                )
 
         if not votes:
             return None
@@ -315,39 +328,39 @@ class RandomScores(FalseVotes):
 
 
 @dataclass(frozen=True)
-class _PartialVotes(FalseVotes):
+class _BiasedVotes(FalseVotes):
     """Base class of attacks that take sides. Their highest score is the share ``size`` of the highest valid one."""
 
     search_space: ClassVar[SearchSpace] = {"size": SearchRange(0.001, 1.0, log=True)}
     size: float = 1.0
 
-    def _find_highest(self, validator: DishonestValidator) -> int:
+    def _compute_highest_score(self, validator: DishonestValidator) -> int:
         score = round(min(self.size, 1.0) * validator.max_score)
         return score // validator.score_step * validator.score_step
 
 
-class Inflation(_PartialVotes):
+class Inflation(_BiasedVotes):
     """Gives attacking trainers the highest score for any update."""
 
     def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return the highest score if the trainer is an attacker."""
-        return self._find_highest(validator) if header.trainer in validator.trainers else None
+        return self._compute_highest_score(validator) if header.trainer in validator.trainers else None
 
 
-class Deflation(_PartialVotes):
+class Deflation(_BiasedVotes):
     """Gives honest trainers the lowest score."""
 
     def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return the lowest score if the trainer is honest."""
-        return None if header.trainer in validator.trainers else -self._find_highest(validator)
+        return None if header.trainer in validator.trainers else -self._compute_highest_score(validator)
 
 
-class Collusion(_PartialVotes):
+class Collusion(_BiasedVotes):
     """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
 
     def choose_score(self, header: UpdateHeader, validator: DishonestValidator) -> int | None:
         """Return the highest score for an attacker, and otherwise the lowest."""
-        highest = self._find_highest(validator)
+        highest = self._compute_highest_score(validator)
         return highest if header.trainer in validator.trainers else -highest
 
     def falsify_model(self, measured: Measurement) -> Measurement:
@@ -363,24 +376,28 @@ class _FalseScorer(DelegatingScorer):
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         votes = super().score(duties, elapsed_ms)
 
-        falsified: list[Vote | None] = []
+        falsified_votes: list[Vote | None] = []
         for duty, vote in zip(duties, votes, strict=True):
-            lie = self.attack.choose_score(duty.header, self.validator)
-            if vote is None or lie is None:
-                falsified.append(vote)
+            false_score = self.attack.choose_score(duty.header, self.validator)
+            if vote is None or false_score is None:
+                falsified_votes.append(vote)
             else:
-                falsified.append(replace(vote, score=lie, fault=Fault.NONE))
-        return falsified
+                falsified_votes.append(replace(vote, score=false_score, fault=Fault.NONE))
+        return falsified_votes
 
     def assess(self, duty: Assess) -> Measurement:
-        measured = self.attack.falsify_model(super().assess(duty))
+        """Measure honestly, then falsify the model's loss and the updates' scores and novelties as the attack says."""
+        measurement = self.attack.falsify_model(super().assess(duty))
         body = duty.scoring.body
-        lies = [self.attack.choose_score(body.headers[index], self.validator) for index in body.scored]
+        false_scores = [self.attack.choose_score(body.headers[index], self.validator) for index in body.scored]
 
-        def falsify(true: Sequence[int]) -> tuple[int, ...]:
-            return tuple(value if lie is None else lie for value, lie in zip(true, lies, strict=True))
+        def falsify(true_values: Sequence[int]) -> tuple[int, ...]:
+            return tuple(
+                value if false_score is None else false_score
+                for value, false_score in zip(true_values, false_scores, strict=True)
+            )
 
-        return replace(measured, scores=falsify(measured.scores), novelties=falsify(measured.novelties))
+        return replace(measurement, scores=falsify(measurement.scores), novelties=falsify(measurement.novelties))
 
 
 VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {

@@ -12,7 +12,7 @@ from flobc.learning.task_api.task import Vector
 from flobc.research.attacks.poisoning import AttackContext, OmniscientAttack, add_noise, scale
 from flobc.research.attacks.search_space import SearchRange, SearchSpace
 
-_CERTAIN = 0.999
+_MAX_PROBABILITY = 0.999
 """Probabilities are limited to this value, because the normal quantile of 1 is infinite."""
 _DISGUISE = 1e-6
 _DISGUISE_SHARE = 1e-4
@@ -39,11 +39,11 @@ class LittleIsEnough(OmniscientAttack):
         return disguise(mean - np.float32(z) * deviation, context.rng)
 
     def _find_z(self, context: AttackContext) -> float:
-        honest = len(context.vectors)
-        attackers = context.attackers
-        supporters = (honest + attackers) // 2 + 1 - attackers
-        probability = (honest - supporters) / honest
-        return NormalDist().inv_cdf(min(max(probability, 1 - _CERTAIN), _CERTAIN))
+        num_honest = len(context.vectors)
+        num_attackers = context.attackers
+        num_supporters = (num_honest + num_attackers) // 2 + 1 - num_attackers
+        probability = (num_honest - num_supporters) / num_honest
+        return NormalDist().inv_cdf(min(max(probability, 1 - _MAX_PROBABILITY), _MAX_PROBABILITY))
 
 
 @dataclass(frozen=True)
@@ -82,13 +82,14 @@ class MinMax(OmniscientAttack):
         squared_distances = squared_lengths[:, None] + squared_lengths[None, :] - 2 * (offsets @ offsets.T)  # (N, N)
         slack = np.maximum(float(squared_distances.max()) - squared_lengths, 0)
 
-        along = offsets @ deviation.astype(np.float64)
-        width = float(deviation.astype(np.float64) @ deviation)
-        if not width:
+        offsets_dot_sigma = offsets @ deviation.astype(np.float64)
+        sigma_squared = float(deviation.astype(np.float64) @ deviation)
+        if sigma_squared == 0:  # all honest updates are equal
             return disguise(mean, context.rng)
 
         # The squared distance to an honest update is a parabola in gamma, so the paper's search has a closed form.
-        gamma = ((np.sqrt(along**2 + width * slack) - along) / width).min()
+        # For each update, solve gamma^2 |sigma|^2 + 2 gamma (offset . sigma) = slack, and take the smallest gamma.
+        gamma = ((np.sqrt(offsets_dot_sigma**2 + sigma_squared * slack) - offsets_dot_sigma) / sigma_squared).min()
         return disguise(mean - np.float32(gamma) * deviation, context.rng)
 
 
@@ -120,8 +121,8 @@ class FreeRider(OmniscientAttack):
 
 def disguise(update: Vector, rng: np.random.Generator) -> Vector:
     """Add a little noise to an update, because the chain accepts only one of several identical updates."""
-    relative = _DISGUISE_SHARE * float(np.abs(update).mean(dtype=np.float64))
-    return add_noise(update, relative if 0 < relative < _DISGUISE else _DISGUISE, rng)
+    relative_std = _DISGUISE_SHARE * float(np.abs(update).mean(dtype=np.float64))
+    return add_noise(update, relative_std if 0 < relative_std < _DISGUISE else _DISGUISE, rng)
 
 
 def _compute_moments(context: AttackContext) -> tuple[Vector, Vector]:

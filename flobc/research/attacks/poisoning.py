@@ -162,20 +162,20 @@ class LabelFlip(Attack):
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
         """Return the examples with mirrored labels."""
-        classes = self.classes or int(examples.labels.max(initial=0)) + 1
-        if len(examples) and examples.labels.max() >= classes:
+        num_classes = self.classes or int(examples.labels.max(initial=0)) + 1
+        if len(examples) and examples.labels.max() >= num_classes:
             raise UsageError(
                 f"The data has the label {int(examples.labels.max())}, which is too large for "
                 f"label_flip:classes={self.classes}; "
                 f"use classes={int(examples.labels.max()) + 1} or more."
             )
 
-        chosen = _broadcast_rows(rng.random(len(examples)) < self.rate, examples.labels)
+        is_flipped = _broadcast_rows(rng.random(len(examples)) < self.rate, examples.labels)
         if examples.labels.dtype.kind in "iu":  # a negative label means "no label"
-            chosen = chosen & (examples.labels >= 0)
+            is_flipped = is_flipped & (examples.labels >= 0)
 
-        mirrored = classes - 1 - examples.labels
-        return Examples(examples.features, np.where(chosen, mirrored, examples.labels))
+        mirrored_labels = num_classes - 1 - examples.labels
+        return Examples(examples.features, np.where(is_flipped, mirrored_labels, examples.labels))
 
 
 @dataclass(frozen=True)
@@ -198,12 +198,12 @@ class Backdoor(Attack):
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
         """Return the examples, some of them with the mark and the label ``target``."""
-        chosen = rng.random(len(examples)) < self.rate
-        labels = np.where(_broadcast_rows(chosen, examples.labels), self.target, examples.labels)
+        is_marked = rng.random(len(examples)) < self.rate
+        labels = np.where(_broadcast_rows(is_marked, examples.labels), self.target, examples.labels)
 
         def mark(array: npt.ArrayLike) -> np.ndarray:
             features = np.asarray(array)
-            return np.where(_broadcast_rows(chosen, features), self._mark(features), features)
+            return np.where(_broadcast_rows(is_marked, features), self._mark(features), features)
 
         return Examples(map_arrays(examples.features, mark), labels)
 
@@ -216,11 +216,14 @@ class Backdoor(Attack):
 
         The model's accuracy on them measures the success of the attack.
         """
-        wrong = (examples.labels != self.target).reshape(len(examples), -1).any(axis=1)
-        others = examples[np.flatnonzero(wrong)]
-        return Examples(map_arrays(others.features, self._mark), np.full_like(others.labels, self.target))
+        is_other_class = (examples.labels != self.target).reshape(len(examples), -1).any(axis=1)
+        other_examples = examples[np.flatnonzero(is_other_class)]
+        return Examples(
+            map_arrays(other_examples.features, self._mark), np.full_like(other_examples.labels, self.target)
+        )
 
     def _mark(self, features: npt.ArrayLike) -> np.ndarray:
+        """Return a copy of the features with the mark in a corner of each image, or else at the end of each row."""
         marked = np.array(features)
         size = min(self.size, marked.shape[-1])
         if marked.ndim > 2:
@@ -273,14 +276,14 @@ class NoiseStep(Attack):
 
     def poison_update(self, context: AttackContext) -> Vector:
         """Return ``delta`` + n."""
-        total = context.rng.random(context.delta.shape, dtype=np.float32)
-        for _ in range(6):
-            total += context.rng.random(context.delta.shape, dtype=np.float32)
+        noise = context.rng.random(context.delta.shape, dtype=np.float32)
+        for _ in range(6):  # 7 uniform draws in all
+            noise += context.rng.random(context.delta.shape, dtype=np.float32)
 
-        total /= np.float32(7.0)
-        total -= np.float32(0.5)
-        total *= np.float32(2.0 * self.step * context.index)
-        return context.delta + total
+        noise /= np.float32(7.0)
+        noise -= np.float32(0.5)
+        noise *= np.float32(2.0 * self.step * context.index)
+        return context.delta + noise
 
 
 @dataclass(frozen=True)

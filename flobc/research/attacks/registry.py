@@ -61,7 +61,7 @@ ATTACKS: dict[str, type[Attack]] = {
     "absent": Absent,
 }
 _SHIPPED: dict[str, type] = {**ATTACKS, **VALIDATOR_ATTACKS}
-_USAGES = {
+_USAGE_BY_BASE_CLASS = {
     Attack: "trainers, not by validators; give it to --attack, or list it under attacks.trainers of a scenario",
     ValidatorAttack: "validators, not by trainers; list it under attacks.validators of a scenario, and run that with "
     "flobc run --scenario (`flobc docs simulation`)",
@@ -75,16 +75,16 @@ def parse_attack(text: str) -> AttackSpec[Attack]:
         UsageError: If the name, an option or the share is invalid.
     """
     spec = split_share(text)
-    name, kind, options = find_attack(spec.attack, ATTACKS, Attack, "attack")
-    parts = options.split(",")
-    claims = [part for part in parts if part.partition("=")[0] == "claim"]
-    if not claims or "claim" in inspect.signature(kind).parameters:
+    name, attack_class, options = find_attack(spec.attack, ATTACKS, Attack, "attack")
+    option_texts = options.split(",")
+    claim_options = [part for part in option_texts if part.partition("=")[0] == "claim"]
+    if not claim_options or "claim" in inspect.signature(attack_class).parameters:
         return parse_spec(text, ATTACKS, Attack, "attack")
 
     # The constructor does not take ``claim``, so build the attack from the other options, and set it afterwards.
-    claim = read_arguments(",".join(claims), lambda claim=1.0: claim, f"attack {name}", minimum=0)["claim"]
-    others = ",".join(part for part in parts if part not in claims)
-    attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
+    claim = read_arguments(",".join(claim_options), lambda claim=1.0: claim, f"attack {name}", minimum=0)["claim"]
+    other_options = ",".join(part for part in option_texts if part not in claim_options)
+    attack = parse_spec(f"{name}:{other_options}", ATTACKS, Attack, "attack").attack
     return AttackSpec(with_claim(attack, claim), spec.fraction, spec.names)
 
 
@@ -146,11 +146,11 @@ def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: s
         UsageError: If a part is invalid. The message names it and the most similar valid name.
     """
     spec = split_share(text)
-    name, kind, options = find_attack(spec.attack, shipped, base, what)
+    name, attack_class, options = find_attack(spec.attack, shipped, base, what)
 
-    minimum = 0 if name in shipped else -math.inf  # all options of shipped attacks are sizes
-    arguments = read_arguments(options, kind, f"{what} {name}", minimum=minimum)
-    return AttackSpec(kind(**arguments), spec.fraction, spec.names)
+    minimum = 0 if name in shipped else -math.inf  # no option of a shipped attack may be negative
+    arguments = read_arguments(options, attack_class, f"{what} {name}", minimum=minimum)
+    return AttackSpec(attack_class(**arguments), spec.fraction, spec.names)
 
 
 def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:
@@ -169,18 +169,18 @@ def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: 
         UsageError: If there is no such attack, or it is one for the other role.
     """
     name, _, options = text.partition(":")
-    kind = shipped.get(name)
-    if kind is None:  # a plug-in's name can contain a colon itself
+    attack_class = shipped.get(name)
+    if attack_class is None:  # a plug-in's name can contain a colon itself
         name, options = split_arguments(text)
-        kind = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
+        attack_class = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
 
-    if isinstance(kind, type):
-        if issubclass(kind, Attack):
-            _validate_methods(name, kind)
-        if issubclass(kind, base):
-            return name, kind, options
-        for other, usage in _USAGES.items():
-            if issubclass(kind, other):
+    if isinstance(attack_class, type):
+        if issubclass(attack_class, Attack):
+            _validate_methods(name, attack_class)
+        if issubclass(attack_class, base):
+            return name, attack_class, options
+        for other_base, usage in _USAGE_BY_BASE_CLASS.items():
+            if issubclass(attack_class, other_base):
                 raise UsageError(f"{name} is an attack by {usage}.")
 
     raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see `flobc docs plugins`.")
@@ -198,11 +198,12 @@ def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:
     return require_code(find_source(name, ATTACK_GROUP, "attack")).compute_digest()
 
 
-def _validate_methods(name: str, kind: type[Attack]) -> None:
+def _validate_methods(name: str, attack_class: type[Attack]) -> None:
     """Refuse an attack of FLoBC 1.0, which would do nothing, or fail only when its trainer runs."""
-    if hasattr(kind, "forge") and kind.poison_update is Attack.poison_update:
+    if hasattr(attack_class, "forge") and attack_class.poison_update is Attack.poison_update:
         raise UsageError(f"The attack {name} was written for FLoBC 1.0; replace its forge by poison_update(context).")
 
-    method = inspect.getattr_static(kind, "poison_update")
+    method = inspect.getattr_static(attack_class, "poison_update")
     if inspect.isfunction(method):
+        # This raises unless the method can be called with its two inputs, ``self`` and the context.
         read_arguments("", method, f"method poison_update of the attack {name}", inputs=2)

@@ -199,8 +199,8 @@ def build_point(path: str, node: Node) -> Point:
 
 PAGE = "`flobc docs experiments`"
 _SUFFIX = ".yaml"
-_TARGETED = ("target_round", "target_s")
-_NEEDED = {
+_TARGET_MEASURES = ("target_round", "target_s")
+_REQUIRED_CHART_KEYS = {
     "curves": ("x",),
     "trust": (),
     "points": ("measure", "x"),
@@ -208,7 +208,7 @@ _NEEDED = {
     "images": ("y",),
 }
 """Required keys of each kind of chart."""
-_IGNORED = {
+_UNUSED_CHART_KEYS = {
     "curves": ("measure", "y"),
     "trust": ("measure", "x", "y", "lines"),
     "points": ("y",),
@@ -258,13 +258,16 @@ def load_experiment(given: str) -> ExperimentFile:
 
 
 def _find_shipped(name: str) -> Path:
-    known = list_experiments()
-    if name not in known:
-        names = f"There are {', '.join(known)}" if known else "None came with this installation"
-        raise UsageError(
-            f"There is no experiment {name!r}{suggest(name, known)} {names}. The path of a YAML file works too."
+    shipped_paths = list_experiments()
+    if name not in shipped_paths:
+        available_text = (
+            f"There are {', '.join(shipped_paths)}" if shipped_paths else "None came with this installation"
         )
-    return known[name]
+        raise UsageError(
+            f"There is no experiment {name!r}{suggest(name, shipped_paths)} {available_text}. "
+            "The path of a YAML file works too."
+        )
+    return shipped_paths[name]
 
 
 def read_experiment(name: str, text: str) -> ExperimentFile:
@@ -288,12 +291,16 @@ def read_experiment(name: str, text: str) -> ExperimentFile:
 
 
 def _check_names(source: SourceFile, path: str, names: Iterable[str]) -> None:
-    seen: set[str] = set()
+    seen_names: set[str] = set()
     for index, name in enumerate(names):
-        at = f"{path}.{index}"
-        source.require(name not in seen, at, f"has the name {name!r}, which another item has too; rename one.")
-        source.require("/" not in name, at, f"has the name {name!r}, but names must not contain a slash; remove it.")
-        seen.add(name)
+        item_path = f"{path}.{index}"
+        source.require(
+            name not in seen_names, item_path, f"has the name {name!r}, which another item has too; rename one."
+        )
+        source.require(
+            "/" not in name, item_path, f"has the name {name!r}, but names must not contain a slash; remove it."
+        )
+        seen_names.add(name)
 
 
 def _check_part(source: SourceFile, path: str, part: Part) -> Part:
@@ -304,10 +311,11 @@ def _check_part(source: SourceFile, path: str, part: Part) -> Part:
     part = part.model_copy(update={"axes": axes})
 
     _check_leakage(source, path, part)
-    others = [axis.name for axis in axes if axis.name not in part.baseline]
-    _check_choices(source, f"{path}.baseline", part.baseline, part, others)
-    searched = [axis for axis in axes if any(point.worst_of for point in axis.points)]
-    source.require(len(searched) <= 1, f"{path}.axes", "have worst_of on several axes; keep it on one of them.")
+    # A baseline selects points only on the axes that it names. The other axes keep each trial's own points.
+    unnamed_axes = [axis.name for axis in axes if axis.name not in part.baseline]
+    _check_choices(source, f"{path}.baseline", part.baseline, part, unnamed_axes)
+    worst_of_axes = [axis for axis in axes if any(point.worst_of for point in axis.points)]
+    source.require(len(worst_of_axes) <= 1, f"{path}.axes", "have worst_of on several axes; keep it on one of them.")
 
     for index, name in enumerate(part.measures):
         _check_target(source, f"{path}.measures.{index}", name, part)
@@ -334,7 +342,7 @@ def _check_axis(source: SourceFile, path: str, axis: Axis) -> Axis:
 
 
 def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
-    """Check that every trial has both an attack and a position, or that no trial has either."""
+    """Check that either every trial of a part has a privacy attack and an attacker's position, or none has."""
     points = [point for axis in part.axes for point in axis.points]
     has_leakage_key = any(point.leakage is not None or point.position is not None for point in points)
     has_leakage_measure = any(name in LEAKAGE_MEASURES for name in part.measures)
@@ -348,38 +356,41 @@ def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
 
 
 def _check_target(source: SourceFile, path: str, measure: str | None, part: Part) -> None:
+    """Check that the part has the ``target`` or the ``baseline`` that ``measure`` needs, if it needs one."""
     sentence = f"is {measure}, which requires a target; add the key target to the part."
-    source.require(measure not in _TARGETED or part.target is not None, path, sentence)
+    source.require(measure not in _TARGET_MEASURES or part.target is not None, path, sentence)
 
     sentence = f"is {measure}, which requires a baseline; add the key baseline to the part."
     source.require(measure not in BASELINE_MEASURES or part.baseline, path, sentence)
 
 
 def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> None:
-    kind = f"a chart of the kind {chart.kind}"
-    for name in _NEEDED[chart.kind]:
-        source.require(getattr(chart, name) is not None, path, f"is {kind} and lacks the key {name}; add it.")
-    for name in _IGNORED[chart.kind]:
-        source.require(getattr(chart, name) is None, f"{path}.{name}", f"has no effect on {kind}; leave it out.")
+    """Check that a chart has exactly the keys of its kind, and that each axis of the part is shown once or fixed."""
+    kind_text = f"a chart of the kind {chart.kind}"
+    for key in _REQUIRED_CHART_KEYS[chart.kind]:
+        source.require(getattr(chart, key) is not None, path, f"is {kind_text} and lacks the key {key}; add it.")
+    for key in _UNUSED_CHART_KEYS[chart.kind]:
+        source.require(getattr(chart, key) is None, f"{path}.{key}", f"has no effect on {kind_text}; leave it out.")
     _check_target(source, f"{path}.measure", chart.measure, part)
 
-    used: list[str] = []
-    for name in ("x", "y", "lines", "panels"):
-        value = getattr(chart, name)
-        if value is None or (name == "x" and chart.kind == "curves"):  # the x of curves is no axis of the part
+    shown_axes: list[str] = []
+    for key in ("x", "y", "lines", "panels"):
+        axis_name = getattr(chart, key)
+        if axis_name is None or (key == "x" and chart.kind == "curves"):  # the x of curves is no axis of the part
             continue
-        _require_axis(source, f"{path}.{name}", value, part)
-        sentence = f"is {value}, which the chart already shows; choose another axis."
-        source.require(value not in used, f"{path}.{name}", sentence)
-        used.append(value)
+        _require_axis(source, f"{path}.{key}", axis_name, part)
+        sentence = f"is {axis_name}, which the chart already shows; choose another axis."
+        source.require(axis_name not in shown_axes, f"{path}.{key}", sentence)
+        shown_axes.append(axis_name)
 
     if chart.kind == "curves":
         sentence = f"must be {' or '.join(CURVE_XS)} for curves, not {chart.x!r}."
         source.require(chart.x in CURVE_XS, f"{path}.x", sentence)
-    _check_choices(source, f"{path}.only", chart.only, part, used)
+    _check_choices(source, f"{path}.only", chart.only, part, shown_axes)
 
 
 def _check_claim(source: SourceFile, path: str, claim: Claim, experiment: Experiment) -> None:
+    """Check that a claim has exactly one condition, and that the part, axes and points that it names exist."""
     parts = {part.name: part for part in experiment.parts}
     sentence = f"is {claim.part!r}, but there is no such part{suggest(claim.part, parts)}"
     source.require(claim.part in parts, f"{path}.part", sentence)
@@ -390,38 +401,41 @@ def _check_claim(source: SourceFile, path: str, claim: Claim, experiment: Experi
     source.require(len(conditions) == 1, path, "needs exactly one of at_most, at_least, highest and lowest.")
     condition = conditions[0]
 
-    used = []
+    shown_axes = []
     if claim.over is not None:
         _require_axis(source, f"{path}.over", claim.over, part)
-        used.append(claim.over)
+        shown_axes.append(claim.over)
 
     if condition in ("highest", "lowest"):
         sentence = f"has the key {condition}, so it must have the key over and must not have the key less."
-        source.require(used and claim.less is None, path, sentence)
-        _require_point(source, f"{path}.{condition}", getattr(claim, condition), part.get_axis(used[0]))
+        source.require(shown_axes and claim.less is None, path, sentence)
+        _require_point(source, f"{path}.{condition}", getattr(claim, condition), part.get_axis(shown_axes[0]))
 
-    _check_choices(source, f"{path}.of", claim.of, part, used)
+    _check_choices(source, f"{path}.of", claim.of, part, shown_axes)
     if claim.less is not None:
         # ``less`` may select one point of the axis ``over``
-        left = [name for name in used if name not in claim.less]
-        _check_choices(source, f"{path}.less", claim.less, part, left)
+        still_shown_axes = [name for name in shown_axes if name not in claim.less]
+        _check_choices(source, f"{path}.less", claim.less, part, still_shown_axes)
 
 
-def _check_choices(source: SourceFile, path: str, choices: Choices, part: Part, used: list[str]) -> None:
-    """Check that one point is selected for every axis that is not in ``used``.
+def _check_choices(source: SourceFile, path: str, choices: Choices, part: Part, shown_axes: list[str]) -> None:
+    """Check that ``choices`` selects one existing point on every axis that is not in ``shown_axes``.
 
-    Axes in ``used`` are shown with all their points. With ``one_at_a_time``, the first point of an axis is the default.
+    The ``shown_axes`` appear with all their points. With ``one_at_a_time``, an axis may be left out, because its first
+    point is the default.
     """
     for name, point in choices.items():
-        at = f"{path}.{name}"
-        _require_axis(source, at, name, part)
-        source.require(name not in used, at, "is an axis that is shown with all its points; leave it out here.")
-        _require_point(source, at, point, part.get_axis(name))
+        choice_path = f"{path}.{name}"
+        _require_axis(source, choice_path, name, part)
+        source.require(
+            name not in shown_axes, choice_path, "is an axis that is shown with all its points; leave it out here."
+        )
+        _require_point(source, choice_path, point, part.get_axis(name))
 
     if part.vary == "grid":
         for axis in part.axes:
             sentence = f"must select a point of the axis {axis.name!r}; add it."
-            source.require(axis.name in used or axis.name in choices, path, sentence)
+            source.require(axis.name in shown_axes or axis.name in choices, path, sentence)
 
 
 def _require_axis(source: SourceFile, path: str, name: str, part: Part) -> None:

@@ -222,13 +222,16 @@ def _list_trainings(trial: TrialResult) -> list[int]:
 
 
 def _test_at_equal_work(trial: TrialResult, trainings: float | None) -> float | None:
-    """Return the accuracy of the last model that needed at most this many trainings; None if the run had fewer."""
-    totals = list(itertools.accumulate(_list_trainings(trial)))
-    if trainings is None or not totals or totals[-1] < trainings:
+    """Return the accuracy of the last tested model that needed at most ``trainings`` trainings in all.
+
+    Return None if ``trainings`` is None, the whole run had fewer trainings, or no such model was tested.
+    """
+    cumulative_trainings = list(itertools.accumulate(_list_trainings(trial)))
+    if trainings is None or not cumulative_trainings or cumulative_trainings[-1] < trainings:
         return None
 
-    spent = dict(zip(trial.get_column("height"), totals, strict=True))
-    accuracies = [test.accuracy for test in trial.list_tests() if spent[test.height] <= trainings]
+    trainings_by_height = dict(zip(trial.get_column("height"), cumulative_trainings, strict=True))
+    accuracies = [test.accuracy for test in trial.list_tests() if trainings_by_height[test.height] <= trainings]
     return accuracies[-1] if accuracies else None
 
 
@@ -339,6 +342,7 @@ class TrustRecorder(Observer):
 
     def on_round(self, report: RoundReport) -> None:
         """Record a round."""
+        # Records list trust only if there are few trainers, so that of further trainers need not be kept.
         for index, trainer in list(report.trainers.items())[: MAX_FOLLOWED + 1]:
             self.shares[index].append(round(trainer.trust_share, _DIGITS))
 
@@ -385,10 +389,10 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
     The chain is kept in ``directory``, or else in memory.
     """
     recorder = TrustRecorder()
-    result, stopped = run_trial(simulation, task, directory=directory, observer=recorder)
+    result, stop_reason = run_trial(simulation, task, directory=directory, observer=recorder)
     result.verify(full=False)
 
-    if not stopped:
+    if not stop_reason:
         status = "finished"
     elif result.virtual_ms >= simulation.scenario.run.time_limit:
         status = "time over"
@@ -399,16 +403,16 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
     vector = result.stores.models.get(result.state.head.header.model)
     attackers = {prepared.trainers[index].public_key for index in result.attacks}
     traffic = compute_traffic(prepared.genesis, len(prepared.genesis.validators))
-    accuracies = None if vector is None else result.shards.measure_sites(task, vector)
+    site_accuracies = None if vector is None else result.shards.measure_sites(task, vector)
 
     return {
-        **_describe(result, recorder),
+        **_describe_chain(result, recorder),
         "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
         "bits_per_parameter": traffic.bits_per_parameter,
         "status": status,
-        "reason": stopped,
+        "reason": stop_reason,
         "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, result.test_set),
-        "worst_site": find_worst_site(simulation, result.site_nodes, accuracies),
+        "worst_site": find_worst_site(simulation, result.site_nodes, site_accuracies),
         "evidence": len(result.state.core.convicted),
         **measure_notices(result.state, result.stores, result.site_nodes, task, attackers),
     }
@@ -417,31 +421,37 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 def measure_notices(
     state: ChainState, stores: Stores, sites: Sequence[SiteNodes], task: Task, attackers: set[bytes]
 ) -> Record:
-    """Return whether a chain ends with a notice, and which sites stand out: in a notice, or in the table of sites.
+    """Return the entries of a trial's record that say whether the chain's notices point at the right sites.
 
-    A task that simulates a mistake names the site in ``mistaken_site``. All others that do not attack are healthy.
+    A site stands out if a notice names it, or if the table of sites has a finding for it. A task that simulates a
+    mistake names the affected site in ``mistaken_site``. All other sites that do not attack are healthy.
+
+    Returns:
+        ``warned``: whether the chain ends with any notice. ``mistake_found``: whether the mistaken site stands out,
+        or None if there is no such site. ``healthy_named``: whether a healthy site stands out.
     """
     blocks = (stores.blocks.get(height) for height in range(1, state.height + 1))
     watch = NoticeWatch(state.genesis.params, filter(None, blocks), sites)
     notices = watch.list_notices() + compute_attendance(state.params, state.core).list_notices()
 
-    named = {key for notice in notices for key in notice.parties}
+    conspicuous_keys = {key for notice in notices for key in notice.parties}
     table = watch.build_table()
     if table is not None:
-        named |= {bytes.fromhex(row.trainer) for row in table.rows if row.finding}
+        conspicuous_keys |= {bytes.fromhex(row.trainer) for row in table.rows if row.finding}
 
-    mistaken = {site.trainer for site in sites if site.name == getattr(task, "mistaken_site", None)}
+    mistaken_keys = {site.trainer for site in sites if site.name == getattr(task, "mistaken_site", None)}
     return {
         "warned": bool(notices),
-        "mistake_found": mistaken <= named if mistaken else None,
-        "healthy_named": bool(named - mistaken - attackers),
+        "mistake_found": mistaken_keys <= conspicuous_keys if mistaken_keys else None,
+        "healthy_named": bool(conspicuous_keys - mistaken_keys - attackers),
     }
 
 
-def _describe(result: RunResult, recorder: TrustRecorder) -> Record:
+def _describe_chain(result: RunResult, recorder: TrustRecorder) -> Record:
+    """Return the entries of a trial's record that describe the chain: its head, and columns on rounds and trainers."""
     rounds = list_rounds(result)
     trainers = result.trainers
-    is_followed = len(trainers) <= MAX_FOLLOWED
+    lists_trust = len(trainers) <= MAX_FOLLOWED
 
     return {
         "version": __version__,
@@ -450,13 +460,13 @@ def _describe(result: RunResult, recorder: TrustRecorder) -> Record:
         "virtual_ms": result.virtual_ms,
         "network_bytes": result.network_bytes,
         "deviations": result.deviations,
-        "rounds": {name: [_get_value(row, name) for row in rounds] for name in _ROUND_NAMES},
-        "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
-        "trust": [shares for _, shares in sorted(recorder.shares.items())] if is_followed else [],
+        "rounds": {name: [_get_rounded_value(row, name) for row in rounds] for name in _ROUND_NAMES},
+        "trainers": {name: [_get_rounded_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
+        "trust": [shares for _, shares in sorted(recorder.shares.items())] if lists_trust else [],
     }
 
 
-def _get_value(row: dict[str, Any], name: str) -> Any:
+def _get_rounded_value(row: dict[str, Any], name: str) -> Any:
     value = row[name]
     return round(value, _DIGITS) if isinstance(value, float) else value
 
@@ -467,8 +477,8 @@ def find_worst_site(
     """Return the lowest accuracy of ``Shards.measure_sites`` among the honest trainers, or None if there is none."""
     attackers = build_attacks(simulation.settings, [site.name for site in site_nodes])
     sites = enumerate(accuracies or ())
-    honest = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
-    return round(min(honest), _DIGITS) if honest else None
+    honest_accuracies = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
+    return round(min(honest_accuracies), _DIGITS) if honest_accuracies else None
 
 
 def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, test: Examples) -> float | None:
@@ -484,7 +494,14 @@ def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, tes
 
 
 def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record:
-    """Train one model on all shards together, and test it. ``kind`` is a point's ``centralised``."""
+    """Train one model on all shards together, without a chain, and return the trial's record.
+
+    Args:
+        simulation: The scenario, from which the data and the amount of training are taken.
+        task: The task to train.
+        kind: ``kept`` trains in one call, so that the optimizer keeps its state. ``restarted`` trains and tests once
+            per round. ``best`` keeps the model with the lowest validation loss.
+    """
     settings = simulation.settings
     prepared = prepare_simulation(simulation, task)
     shards = build_shards(settings, task)
@@ -492,18 +509,18 @@ def measure_central(simulation: SimulationSpec, task: Task, kind: str) -> Record
     examples = concatenate([shards.trainers[index] for index in range(distinct_shards)])
 
     # An optimizer keeps its state only within one call of ``train``.
-    calls = 1 if kind == "kept" else settings.rounds
+    num_calls = 1 if kind == "kept" else settings.rounds
     rounds_per_call = settings.rounds if kind == "kept" else 1
     training = _scale_training(prepared.settings.training, rounds_per_call, settings.trainers)
 
     vector = prepared.initial_model
     tests = []
     if kind == "best":
-        rounds = [training.at_round(height) for height in range(settings.rounds)]
-        vector = train_alone(task, vector, examples, concatenate(list(shards.validators)), rounds)
+        settings_by_round = [training.at_round(height) for height in range(settings.rounds)]
+        vector = train_alone(task, vector, examples, concatenate(list(shards.validators)), settings_by_round)
         tests.append(task.evaluate(vector, shards.test))
     else:
-        for call in range(calls):
+        for call in range(num_calls):
             vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
             tests.append(task.evaluate(vector, shards.test))
 
@@ -522,9 +539,10 @@ def _scale_training(training: TrainSettings, rounds: int, trainers: int) -> Trai
 
 
 def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
-    """Let each site train its own model, and test it on its own kind of data. The mean is weighted by their sizes.
+    """Let each site train and test its own model, without a chain, and return the trial's record.
 
-    A site without test examples is not in the mean.
+    The record's test accuracy is the mean over the sites, weighted by their numbers of training examples. A site
+    without test examples is not in the mean.
 
     Raises:
         UsageError: If a site has no validation data of its own, or the test data cannot be divided by site.
@@ -535,17 +553,19 @@ def measure_sites_alone(simulation: SimulationSpec, task: Task) -> Record:
 
     prepared = prepare_simulation(simulation, task)
     shards = build_shards(settings, task)
-    rounds = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
+    settings_by_round = [prepared.settings.training.at_round(height) for height in range(settings.rounds)]
 
     accuracies = []
     for site in range(settings.trainers):
-        vector = train_alone(task, prepared.initial_model, shards.trainers[site], shards.validators[site], rounds)
-        everywhere = shards.measure_sites(task, vector)
-        if everywhere is None:
+        vector = train_alone(
+            task, prepared.initial_model, shards.trainers[site], shards.validators[site], settings_by_round
+        )
+        accuracy_at_each_site = shards.measure_sites(task, vector)
+        if accuracy_at_each_site is None:
             raise UsageError(
                 "A site alone is tested on its own kind of data; give the test set all groups and classes."
             )
-        accuracies.append(everywhere[site])
+        accuracies.append(accuracy_at_each_site[site])
 
     sizes = {site: len(shards.trainers[site]) for site, accuracy in enumerate(accuracies) if not math.isnan(accuracy)}
     mean = statistics.fmean([accuracies[site] for site in sizes], list(sizes.values())) if sizes else math.nan
@@ -558,20 +578,27 @@ def _describe_without_chain(
     columns: dict[str, list[float]],
     site_accuracies: list[float] | None,
 ) -> Record:
-    """Return the record of a training whose last rounds have the test results in ``columns``."""
-    last = simulation.settings.rounds
-    count = len(columns["test_accuracy"])
+    """Return the record of a trial that trained without a chain. It has no virtual time, trainers or trust.
+
+    Args:
+        simulation: The trial's scenario.
+        site_nodes: The names and keys of the sites, to tell which of them attack.
+        columns: The test results by name, each with one value for each of the last rounds.
+        site_accuracies: The accuracy at each site, or None if the test set cannot be divided by site.
+    """
+    last_height = simulation.settings.rounds
+    num_tests = len(columns["test_accuracy"])
 
     return {
         "version": __version__,
         "status": "finished",
         "reason": "",
         "head": "",
-        "height": last,
+        "height": last_height,
         "virtual_ms": 0,
         "rounds": {
-            "height": list(range(last - count + 1, last + 1)),
-            "virtual_ms": [0] * count,
+            "height": list(range(last_height - num_tests + 1, last_height + 1)),
+            "virtual_ms": [0] * num_tests,
             **{name: [round(value, _DIGITS) for value in values] for name, values in columns.items()},
         },
         "trainers": {name: [] for name in _TRAINER_NAMES},

@@ -43,8 +43,8 @@ def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
 
     build_lines = {"curves": _build_curves, "trust": _build_trust, "points": _build_points}[chart.kind]
     panels = []
-    for title, chosen in _vary(chart.panels, part_results, chart.only):
-        lines = tuple(build_lines(chart, part_results, chosen))
+    for title, selection in _vary_axis(chart.panels, part_results, chart.only):
+        lines = tuple(build_lines(chart, part_results, selection))
         if lines:
             panels.append(Panel(title, lines))
 
@@ -54,16 +54,22 @@ def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
 
 
 def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
-    """Draw the first seed's private images, and their reconstructions at each point of the axis ``y``."""
+    """Draw the first seed's private images, and their reconstructions at each point of the axis ``y``.
+
+    Return False, and write nothing, if no trial has images.
+    """
     galleries = []
-    for title, chosen in _vary(chart.panels, part_results, chart.only):
+    for title, selection in _vary_axis(chart.panels, part_results, chart.only):
         rows: dict[str, Pictures] = {}
-        for name, points in _vary(chart.y, part_results, chosen):
-            results = _list_results(part_results, points)
+        for name, row_selection in _vary_axis(chart.y, part_results, selection):
+            results = _list_results(part_results, row_selection)
             if results:
                 images = decode_pictures(results[0].record.get("leakage", {}))
-                shown = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: results[0].position}
-                rows |= {label: images[row] for label, row in shown.items() if row in images}
+                # The record stores reconstructions under the attacker's position, but the row shows the point's name.
+                image_key_by_label = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: results[0].position}
+                rows |= {
+                    label: images[image_key] for label, image_key in image_key_by_label.items() if image_key in images
+                }
         if rows:
             galleries.append(Gallery(title, rows))
 
@@ -73,6 +79,7 @@ def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
 
 
 def _build_labels(chart: Chart, part_results: PartResults) -> AxisLabels:
+    """Return the title and the axes of a line chart, which depend on its kind: ``trust``, ``curves`` or ``points``."""
     if chart.kind == "trust":
         return AxisLabels(chart.title, _ROUND, _TRUST, whole_x=True)
 
@@ -87,26 +94,30 @@ def _build_labels(chart: Chart, part_results: PartResults) -> AxisLabels:
     return AxisLabels(chart.title, axis.name, MEASURES[str(chart.measure)].label, names, log_x=log_x, log_y=log_y)
 
 
-def _vary(name: str | None, part_results: PartResults, chosen: dict[str, str]) -> Iterator[tuple[str, dict[str, str]]]:
-    """For each point of the axis ``name``, yield its name, and the ``chosen`` points with this point added.
+def _vary_axis(
+    axis_name: str | None, part_results: PartResults, selection: dict[str, str]
+) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield the name of each point of the axis ``axis_name``, with a selection that includes this point.
 
-    Without an axis, yield an empty name with the ``chosen`` points.
+    A selection maps names of axes to names of points, and starts from ``selection``. If ``axis_name`` is None, yield
+    only an empty name with ``selection`` itself.
     """
-    if name is None:
-        yield "", chosen
+    if axis_name is None:
+        yield "", selection
         return
-    for point in part_results.part.get_axis(name).points:
-        yield point.name, {**chosen, name: point.name}
+    for point in part_results.part.get_axis(axis_name).points:
+        yield point.name, {**selection, axis_name: point.name}
 
 
-def _list_results(part_results: PartResults, chosen: dict[str, str]) -> list[TrialResult]:
-    """Return the results of all seeds at the ``chosen`` points."""
-    return list(part_results.get_seeds(part_results.select_points(chosen)).values())
+def _list_results(part_results: PartResults, selection: dict[str, str]) -> list[TrialResult]:
+    """Return the results of all seeds at the points of ``selection``, which maps names of axes to names of points."""
+    return list(part_results.get_seeds(part_results.select_points(selection)).values())
 
 
-def _build_curves(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
-    for name, points in _vary(chart.lines, part_results, chosen):
-        results = _list_results(part_results, points)
+def _build_curves(chart: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
+    """Yield a line of test accuracy over rounds, time or bytes for each point of the axis ``chart.lines``."""
+    for name, line_selection in _vary_axis(chart.lines, part_results, selection):
+        results = _list_results(part_results, line_selection)
         if chart.x == "time":
             curve = build_time_curve(results, chart.until)
         elif chart.x == "bytes":
@@ -118,20 +129,24 @@ def _build_curves(chart: Chart, part_results: PartResults, chosen: dict[str, str
             yield _build_line(name, curve)
 
 
-def _build_trust(_: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
-    curves = build_trust_curves(_list_results(part_results, chosen))
+def _build_trust(_: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
+    curves = build_trust_curves(_list_results(part_results, selection))
     for trainer, curve in enumerate(curves):
         yield _build_line(f"trainer {trainer}", curve)
 
 
-def _build_points(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
+def _build_points(chart: Chart, part_results: PartResults, selection: dict[str, str]) -> Iterator[Line]:
+    """Yield a line with error bars for each point of the axis ``chart.lines``: the measure along the axis ``chart.x``.
+
+    If that axis is not numeric, its points are placed at 0, 1, 2 and so on.
+    """
     axis = part_results.part.get_axis(str(chart.x))
-    for name, points in _vary(chart.lines, part_results, chosen):
+    for name, line_selection in _vary_axis(chart.lines, part_results, selection):
         xs = []
         estimates = []
         for index, point in enumerate(axis.points):
-            selected = part_results.select_points({**points, axis.name: point.name})
-            estimate = part_results.estimate(selected, str(chart.measure))
+            selected_points = part_results.select_points({**line_selection, axis.name: point.name})
+            estimate = part_results.estimate(selected_points, str(chart.measure))
             if estimate is not None:
                 xs.append(float(point.at if axis.is_numeric and point.at is not None else index))
                 estimates.append(estimate)
@@ -147,30 +162,31 @@ def _build_line(name: str, curve: Curve, *, bars: bool = False) -> Line:
 
 
 def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
-    columns = part_results.part.get_axis(str(chart.x))
-    rows = part_results.part.get_axis(str(chart.y))
-    column_names = tuple(point.name for point in columns.points)
-    row_names = tuple(point.name for point in rows.points)
+    """Draw the measure's mean for each pair of points of the axes ``x`` and ``y``. Return False if none has a value."""
+    column_axis = part_results.part.get_axis(str(chart.x))
+    row_axis = part_results.part.get_axis(str(chart.y))
+    column_names = tuple(point.name for point in column_axis.points)
+    row_names = tuple(point.name for point in row_axis.points)
 
-    def get_mean(chosen: dict[str, str], row: str, column: str) -> float | None:
-        points = part_results.select_points({**chosen, columns.name: column, rows.name: row})
+    def get_mean(selection: dict[str, str], row: str, column: str) -> float | None:
+        points = part_results.select_points({**selection, column_axis.name: column, row_axis.name: row})
         estimate = part_results.estimate(points, str(chart.measure))
         return None if estimate is None else estimate.mean
 
     panels = []
-    for title, chosen in _vary(chart.panels, part_results, chart.only):
-        means = tuple(tuple(get_mean(chosen, row, column) for column in column_names) for row in row_names)
+    for title, selection in _vary_axis(chart.panels, part_results, chart.only):
+        means = tuple(tuple(get_mean(selection, row, column) for column in column_names) for row in row_names)
         panels.append(HeatPanel(title, row_names, column_names, means))
     if all(value is None for panel in panels for row in panel.values for value in row):
         return False
 
     measure = MEASURES[str(chart.measure)]
-    draw_heat(AxisLabels(f"{chart.title}: {measure.label}", columns.name, rows.name), panels, path)
+    draw_heat(AxisLabels(f"{chart.title}: {measure.label}", column_axis.name, row_axis.name), panels, path)
     return True
 
 
 REPORT = "report"
-_DOUBTS = {
+_OUTCOME_PREFIXES = {
     "met": "",
     "not met": "**This run refutes:** ",
     "tie": "**Too close to tell:** ",
@@ -223,7 +239,7 @@ def write_report(
     texts = {
         f"{REPORT}.csv": build_csv(point_titles, point_rows),
         "trials.csv": build_csv(trial_titles, trial_rows),
-        f"{REPORT}.json": build_json(_describe(name, experiment, point_rows, summary.verdicts)),
+        f"{REPORT}.json": build_json(_build_json_content(name, experiment, point_rows, summary.verdicts)),
         f"{REPORT}.md": _build_markdown(name, experiment, all_results, pictures, summary),
     }
     write_files(directory, texts)
@@ -234,9 +250,10 @@ def _list_points(part_results: PartResults) -> list[Points]:
 
 
 def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
-    """Yield one row per point.
+    """Yield the rows of report.csv for one part, one for each combination of points.
 
-    It contains each measure's mean, the ends of its confidence interval, and its number of seeds.
+    A row has each measure's mean, the ends of its confidence interval, and its number of seeds. Measures that depend
+    on the machine are left out.
     """
     for points in _list_points(part_results):
         results = part_results.get_seeds(points)
@@ -256,6 +273,7 @@ def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
 
 
 def _iterate_trials(part_results: PartResults) -> Iterator[dict[str, Any]]:
+    """Yield the rows of trials.csv for one part, without the measures that depend on the machine."""
     for points in _list_points(part_results):
         for seed, result in part_results.get_seeds(points).items():
             record = result.record
@@ -270,7 +288,7 @@ def _iterate_trials(part_results: PartResults) -> Iterator[dict[str, Any]]:
             yield row
 
 
-def _describe(
+def _build_json_content(
     name: str, experiment: Experiment, rows: list[dict[str, Any]], verdicts: Sequence[Verdict]
 ) -> dict[str, Any]:
     return {
@@ -298,14 +316,15 @@ def _build_markdown(
     pictures: Sequence[tuple[str, str, str]],
     summary: ExperimentSummary,
 ) -> str:
+    """Return the text of report.md. Each of ``pictures`` is a part's name, a title, and a file name without suffix."""
     lines = [f"# {experiment.title}", ""]
     if summary.missing:
         lines += [f"**Incomplete: {summary.missing} of {summary.trials} trials are missing.**", ""]
 
-    images = [(owner, f"![{title}]({file}.png)") for owner, title, file in pictures]
-    answer = summary.verdicts[: len(experiment.answer)]
-    if answer:
-        lines += [*(f"- {_DOUBTS[verdict.outcome]}{verdict.claim.claim}" for verdict in answer), ""]
+    images = [(part_name, f"![{title}]({file}.png)") for part_name, title, file in pictures]
+    answer_verdicts = summary.verdicts[: len(experiment.answer)]
+    if answer_verdicts:
+        lines += [*(f"- {_OUTCOME_PREFIXES[verdict.outcome]}{verdict.claim.claim}" for verdict in answer_verdicts), ""]
         if images:  # the first chart illustrates the answer, and is not repeated in its part
             _, first_image = images.pop(0)
             lines += [first_image, ""]
@@ -313,8 +332,8 @@ def _build_markdown(
     lines += ["## The question", "", experiment.question, "", *_build_claims(summary.verdicts)]
     for part in all_results:
         lines += [f"## {part.part.title or part.part.name}", "", *_build_part(part), ""]
-        for owner, image in images:
-            if owner == part.part.name:
+        for part_name, image in images:
+            if part_name == part.part.name:
                 lines += [image, ""]
 
     if experiment.notes:
@@ -325,6 +344,7 @@ def _build_markdown(
 
 
 def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
+    """Return the Markdown section with a table of all claims and their verdicts, or no lines if there are no claims."""
     if not verdicts:
         return []
 
@@ -340,6 +360,7 @@ def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
 
 
 def _build_part(part_results: PartResults) -> list[str]:
+    """Return the Markdown lines of one part: its table of results, and notes on baseline, target and unusual trials."""
     part = part_results.part
     lines = _build_results_table(part_results)
 
@@ -356,6 +377,7 @@ def _build_part(part_results: PartResults) -> list[str]:
 
 
 def _build_results_table(part_results: PartResults) -> list[str]:
+    """Return a Markdown table with one row for each combination of points, and one column for each measure."""
     part = part_results.part
     has_worst_of = any(point.worst_of for axis in part.axes for point in axis.points)
     titles = [*(axis.name for axis in part.axes), *(MEASURES[name].label for name in part.measures), "seeds"]
@@ -365,7 +387,7 @@ def _build_results_table(part_results: PartResults) -> list[str]:
     rows = []
     for points in _list_points(part_results):
         results = list(part_results.get_seeds(points).values())
-        estimates = [_show(part_results, points, name, len(results)) for name in part.measures]
+        estimates = [_format_estimate(part_results, points, name, len(results)) for name in part.measures]
         cells = [*points, *estimates, str(len(results))]
         if has_worst_of:
             worst = results[0].attack if results else None
@@ -376,27 +398,33 @@ def _build_results_table(part_results: PartResults) -> list[str]:
 
 
 def _build_stopped_chains(part_results: PartResults) -> list[str]:
-    stopped = []
+    """Return a Markdown list of the trials whose chain stopped early, with the reasons; no lines if there are none."""
+    list_items = []
     for points in _list_points(part_results):
         for seed, result in part_results.get_seeds(points).items():
             if result.record["status"] != "finished":
-                stopped.append(f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}")
-    if not stopped:
+                list_items.append(f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}")
+    if not list_items:
         return []
 
-    lines = ["", "Chains that did not reach their last round:", "", *stopped[:_MAX_FAILURES]]
-    if len(stopped) > _MAX_FAILURES:
-        lines.append(f"- and {len(stopped) - _MAX_FAILURES} more")
+    lines = ["", "Chains that did not reach their last round:", "", *list_items[:_MAX_FAILURES]]
+    if len(list_items) > _MAX_FAILURES:
+        lines.append(f"- and {len(list_items) - _MAX_FAILURES} more")
     return lines
 
 
 def _build_deviations(part_results: PartResults) -> list[str]:
-    """Return where trials differed from their settings. Each point shows the seed with the most deviations."""
+    """Return a collapsed Markdown list of where trials differed from their settings; no lines if none did.
+
+    For each combination of points, it shows only the seed with the most deviations.
+    """
     lines = []
     for points in _list_points(part_results):
-        by_seed = {seed: each.record.get("deviations", []) for seed, each in part_results.get_seeds(points).items()}
-        if any(by_seed.values()):
-            seed, sentences = max(by_seed.items(), key=lambda item: len(item[1]))
+        deviations_by_seed = {
+            seed: result.record.get("deviations", []) for seed, result in part_results.get_seeds(points).items()
+        }
+        if any(deviations_by_seed.values()):
+            seed, sentences = max(deviations_by_seed.items(), key=lambda item: len(item[1]))
             lines.append(f"- {'/'.join(points)}, seed {seed}: {' '.join(sentences)}")
     if not lines:
         return []
@@ -405,13 +433,14 @@ def _build_deviations(part_results: PartResults) -> list[str]:
     return ["", '<details markdown="1">', summary, "", *lines, "", "</details>"]
 
 
-def _show(part_results: PartResults, points: Points, measure: str, seeds: int) -> str:
+def _format_estimate(part_results: PartResults, points: Points, measure: str, num_seeds: int) -> str:
+    """Return a table cell with a measure's estimate. If not all seeds have a value, the cell says how many do."""
     estimate = part_results.estimate(points, measure)
     if estimate is None:
         return "-"
 
     measured = len(part_results.get_values(points, measure))
-    return f"{estimate} ({measured} of {seeds})" if measured < seeds else str(estimate)
+    return f"{estimate} ({measured} of {num_seeds})" if measured < num_seeds else str(estimate)
 
 
 def _build_failures(failures: Sequence[Failure]) -> list[str]:
@@ -423,6 +452,7 @@ def _build_failures(failures: Sequence[Failure]) -> list[str]:
 
 
 def _build_conditions(name: str, summary: ExperimentSummary) -> list[str]:
+    """Return a Markdown list of how the experiment was run, and how to repeat it."""
     return [
         f"- experiment `{name}`; repeat it with: `{summary.command}`",
         f"- {summary.trials - summary.missing} of {summary.trials} trials, {summary.seeds}; each trial is one "

@@ -36,7 +36,7 @@ _SHAPES = ((4, 1_001), (11, 4_099), (40, 150_001))
 _ROUNDS = 20
 _ROUNDING = 1e-4
 """A difference below this share of the largest number is rounding. A sum of 40 float32 numbers errs by about 1e-6."""
-_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS")
+_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS")
 _ADVICE = {
     "repeated": "it remembers something outside of context.state, or draws random numbers without context.seed",
     "new process": "it uses the clock, random numbers, hash() or the order of a set",
@@ -91,18 +91,18 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
         raise UsageError(f"The rule {rule} is shipped, and exact on every machine; give your own as module:object.")
 
     name = pin_rule(rule)
-    first = _try_in_process(kind, name, {})
-    is_same = {"repeated": first["again"] == first["digest"]}
+    reference_digests = _try_in_process(kind, name, {})
+    is_same = {"repeated": reference_digests["again"] == reference_digests["digest"]}
 
     for condition, variables in _list_conditions().items():
-        # If even equal processes differ, the other conditions would only repeat that.
+        # "new process" is tried first. If that alone changes the result, the other conditions would show nothing new.
         if is_same.get("new process", True):
-            is_same[condition] = _try_in_process(kind, name, variables)["digest"] == first["digest"]
+            is_same[condition] = _try_in_process(kind, name, variables)["digest"] == reference_digests["digest"]
     if kind == "aggregator" and is_same["repeated"]:
         is_same["order of updates"] = _ignores_order(name)
 
-    problems = {condition: _ADVICE[condition] for condition, holds in is_same.items() if not holds}
-    return RuleCheck(name, first["digest"], tuple(is_same), problems)
+    problems = {condition: _ADVICE[condition] for condition, is_unchanged in is_same.items() if not is_unchanged}
+    return RuleCheck(name, reference_digests["digest"], tuple(is_same), problems)
 
 
 def _list_conditions() -> dict[str, dict[str, str]]:
@@ -110,7 +110,7 @@ def _list_conditions() -> dict[str, dict[str, str]]:
     extensions = np.show_config(mode="dicts")["SIMD Extensions"].get("found", ())
     return {
         "new process": {"PYTHONHASHSEED": "2"},
-        "more threads": dict.fromkeys(_THREADS, "4"),
+        "more threads": dict.fromkeys(_THREAD_VARIABLES, "4"),
         "older processor": {
             "NPY_DISABLE_CPU_FEATURES": " ".join(extensions),
             "OPENBLAS_CORETYPE": "Nehalem",
@@ -122,19 +122,31 @@ def _list_conditions() -> dict[str, dict[str, str]]:
 
 def _try_in_process(kind: str, name: str, variables: Mapping[str, str]) -> dict[str, str]:
     """Run the rule twice in a new process with these variables. Return the digests ``digest`` and ``again``."""
-    environment = {**os.environ, "PYTHONHASHSEED": "1", **dict.fromkeys(_THREADS, "1"), **variables}
+    environment = {**os.environ, "PYTHONHASHSEED": "1", **dict.fromkeys(_THREAD_VARIABLES, "1"), **variables}
     command = [sys.executable, "-P", "-m", __name__, kind, name]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    process = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
-    if done.returncode:
-        lines = done.stderr.splitlines() or [f"The rule's process ended with the status {done.returncode}."]
+    if process.returncode:
+        lines = process.stderr.splitlines() or [f"The rule's process ended with the status {process.returncode}."]
         raise UsageError(lines[-1])
-    digests: dict[str, str] = json.loads(done.stdout.splitlines()[-1])  # the rule may print too
+    digests: dict[str, str] = json.loads(process.stdout.splitlines()[-1])  # the rule may print too
     return digests
 
 
 def _aggregate(name: str, count: int, size: int, state: bytes = b"", step: int = 1) -> tuple[Any, bytes]:
-    """Return a rule's result as an array or None, and its state. ``step`` -1 reverses the order of the updates."""
+    """Run an aggregation rule on fixed pseudo-random updates.
+
+    Args:
+        name: The rule's name, with the digest of its code.
+        count: The number of updates.
+        size: The number of coordinates of each update.
+        state: The rule's state from an earlier call, or no bytes for the first round.
+        step: 1 for the normal order of the updates, or -1 for the reverse order.
+
+    Returns:
+        The rule's result as an array, or None if it gave none, and its new state.
+    """
+    # Row 0 is the model, and the other rows are the updates. Each number is an int32, scaled to within +-1/32.
     stream = hashlib.shake_128(b"updates").digest(4 * (count + 1) * size)
     numbers = np.frombuffer(stream, "<i4").reshape(count + 1, size).astype(np.float32) * np.float32(2.0**-36)
     weights = np.arange(count, 2 * count)
@@ -156,6 +168,7 @@ def _aggregate(name: str, count: int, size: int, state: bytes = b"", step: int =
 
 
 def _build_update(key: bytes, score: int) -> Update:
+    """Return a made-up update of the trainer ``key``. All its fields follow from ``score``, so that they vary."""
     return Update(
         key,
         base_height=0,
@@ -172,6 +185,7 @@ def _build_update(key: bytes, score: int) -> Update:
 
 
 def _ignores_order(name: str) -> bool:
+    """Return whether an aggregation rule gives the same result, up to rounding, for the updates in reverse order."""
     for count, size in _SHAPES:
         forward, _ = _aggregate(name, count, size)
         backward, _ = _aggregate(name, count, size, step=-1)
@@ -183,6 +197,7 @@ def _ignores_order(name: str) -> bool:
 
 
 def _try_aggregator(name: str) -> list[bytes]:
+    """Run an aggregation rule on inputs of each shape, and return the bytes of each result with the rule's state."""
     rounds = []
     for count, size in _SHAPES:
         result, state = _aggregate(name, count, size)
@@ -196,7 +211,10 @@ def _try_aggregator(name: str) -> list[bytes]:
 
 
 def _draw_rounds() -> Iterator[tuple[tuple[bytes, ...], dict[str, Any]]]:
-    """Yield the keys of some trainers, and values of a context for them. New keys show the order of sets."""
+    """Yield made-up rounds: the keys of twelve trainers, and the ``round``, ``updates`` and ``trainers`` of a context.
+
+    The keys change every five rounds, which exposes rules that depend on the order of a set.
+    """
     rng = random.Random(0)  # Python keeps the numbers of ``random()`` the same in all versions
     for number in range(_ROUNDS):
         scores = {bytes([number // 5, index]) * 16: int(rng.random() * 200_000) - 50_000 for index in range(12)}
@@ -208,29 +226,32 @@ def _draw_rounds() -> Iterator[tuple[tuple[bytes, ...], dict[str, Any]]]:
 def _try_policy(name: str) -> Iterator[bytes]:
     params = TrustParams(policy=name)
     state = TrustState()
-    for keys, known in _draw_rounds():
+    for keys, context_values in _draw_rounds():
         if keys[0] not in state.entries:
             state = admit_genesis(params, keys)
-        state = credit(params, state, known["updates"], known["round"], trainers=known["trainers"])
+        state = credit(
+            params, state, context_values["updates"], context_values["round"], trainers=context_values["trainers"]
+        )
         yield encode(state)
 
 
 def _try_scheme(name: str) -> Iterator[bytes]:
+    """Ask a synchronisation scheme after each arrival of the made-up rounds, and yield each answer with its state."""
     state = b""
-    for keys, known in _draw_rounds():
-        updates = known["updates"]
-        view = RoundView(keys, arrivals_ms=tuple(abs(each.score_ppm) for each in updates), rule_state=state)
+    for keys, context_values in _draw_rounds():
+        updates = context_values["updates"]
+        view = RoundView(keys, arrivals_ms=tuple(abs(update.score_ppm) for update in updates), rule_state=state)
         for count in range(len(updates) + 1):
-            arrived = replace(view, known=known | {"updates": updates[:count]})
-            target, state = ask_scheme(SyncParams(scheme=name), arrived)
+            view_so_far = replace(view, known=context_values | {"updates": updates[:count]})
+            target, state = ask_scheme(SyncParams(scheme=name), view_so_far)
             yield f"{target},".encode() + state
 
 
 def _try_selection(name: str) -> Iterator[bytes]:
     state = b""
-    for keys, known in _draw_rounds():
-        selection = Selection(name, state, **known)
-        yield from sorted(selection.select(SyncParams(participation_ppm=250_000), keys, known["round"]))
+    for keys, context_values in _draw_rounds():
+        selection = Selection(name, state, **context_values)
+        yield from sorted(selection.select(SyncParams(participation_ppm=250_000), keys, context_values["round"]))
 
         state = selection.state
         yield state

@@ -67,10 +67,10 @@ def run_experiment(
     Args:
         experiment_file: The result of ``load_experiment``.
         directory: The folder for the results and the report.
-        options: Used by the command line. By default all trials run, and each machine uses its own data directory.
-        executor: Runs the trials; by default they run on this machine. Each trial is a picklable call that returns its
-            result, so only the caller needs ``directory``. The caller also shuts the executor down.
-        observer: Used by the command line to show progress.
+        options: The command line's options. By default all trials run, and each machine uses its own data directory.
+        executor: The executor that runs the trials. By default they run on this machine. Each trial is a picklable call
+            that returns its result, so only the caller needs ``directory``. The caller also shuts the executor down.
+        observer: An object that is notified of each trial's end. The command line shows the progress with it.
 
     Returns:
         A summary with the number of ``trials``, and how many of them are ``missing``.
@@ -94,22 +94,22 @@ def run_experiment(
 
     overrides = dataclasses.replace(options.overrides, data_directory=data_directory)
     trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
-    chosen = deduplicate(choose_trials(trials, options.only))
+    chosen_trials = deduplicate(choose_trials(trials, options.only))
     if executor is None:  # the data of an executor's workers need not be on this machine
-        require_data_sets([trial for trial in chosen if not has_trial(directory, trial)])
+        require_data_sets([trial for trial in chosen_trials if not has_trial(directory, trial)])
 
     store = TrialStore(directory, experiment_file.text)
     with lock_directory(directory):
-        missing = [trial for trial in chosen if store.load(trial) is None]
-        observer.on_start(len(chosen), len(missing))
+        missing_trials = [trial for trial in chosen_trials if store.load(trial) is None]
+        observer.on_start(len(chosen_trials), len(missing_trials))
 
         if executor is None:
-            ended_trials = run_locally(missing, options.workers, data_directory)
+            ended_trials = run_locally(missing_trials, options.workers, data_directory)
         else:
-            ended_trials = run_on_executor(missing, executor, data_directory)
+            ended_trials = run_on_executor(missing_trials, executor, data_directory)
         with closing(ended_trials):
-            for ended in ended_trials:
-                _record(ended, store, observer)
+            for ended_trial in ended_trials:
+                _record(ended_trial, store, observer)
 
         store.write_failures()
         return report(experiment_file, options, trials, store)
@@ -142,7 +142,7 @@ def require_data_sets(trials: Sequence[Trial]) -> None:
 def report(
     experiment_file: ExperimentFile, options: RunOptions, trials: Sequence[Trial], store: TrialStore
 ) -> ExperimentSummary:
-    """Write the report about every trial that has a result."""
+    """Check the experiment's claims, write the report about every trial that has a result, and return its summary."""
     experiment = experiment_file.experiment
     results, seconds_by_digest = _load_results(trials, store)
     all_results = group_by_part(experiment, results)
@@ -168,22 +168,26 @@ def report(
 def _load_results(
     trials: Sequence[Trial], store: TrialStore
 ) -> tuple[dict[tuple[str, Points, int], TrialResult], dict[str, float]]:
-    """Return the results to report, by part, points and seed, and the seconds of each finished trial, by digest."""
-    by_attack: dict[tuple[str, Points], dict[str | None, dict[int, TrialResult]]] = {}
+    """Load the stored results. Of a point with several attacks (``worst_of``), only the worst attack is kept.
+
+    Returns:
+        The results by part, points and seed, and the processor seconds of each finished trial by its digest.
+    """
+    results_by_point: dict[tuple[str, Points], dict[str | None, dict[int, TrialResult]]] = {}
     seconds_by_digest = {}
     for trial in trials:
         # An attack without results gets an entry too, so that ``choose_worst`` sees that it is missing.
         points = tuple(point for _, point in trial.points)
-        by_seed = by_attack.setdefault((trial.part, points), {}).setdefault(trial.attack, {})
+        by_seed = results_by_point.setdefault((trial.part, points), {}).setdefault(trial.attack, {})
         result = store.load(trial)
         if result is not None:
             by_seed[trial.seed] = dataclasses.replace(result, position=trial.position)
             seconds_by_digest[trial.digest] = result.seconds or 0.0
 
     results = {}
-    for (part, points), attacks in by_attack.items():
-        for seed, worst in choose_worst(attacks).items():
-            results[part, points, seed] = worst
+    for (part, points), results_by_attack in results_by_point.items():
+        for seed, worst_result in choose_worst(results_by_attack).items():
+            results[part, points, seed] = worst_result
     return results, seconds_by_digest
 
 
@@ -206,23 +210,23 @@ def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
         return list(trials)
 
     pattern = only if any(sign in only for sign in "*?[") else f"*{only}*"
-    chosen = [trial for trial in trials if fnmatch.fnmatchcase(trial.name, pattern)]
-    if not chosen:
+    matching_trials = [trial for trial in trials if fnmatch.fnmatchcase(trial.name, pattern)]
+    if not matching_trials:
         names = [trial.name for trial in trials]
         raise UsageError(f"No trial matches --only {only}{suggest(only, names)} --list shows all {len(names)}.")
-    return chosen
+    return matching_trials
 
 
 def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str:
     """Return a description of the seeds."""
     experiment = experiment_file.experiment
-    first = experiment.first_seed
+    first_seed = experiment.first_seed
     counts = {part.name: count_seeds(experiment, part, overrides) for part in experiment.parts}
 
-    distinct = set(counts.values())
-    if len(distinct) == 1:
-        return f"seeds {first} to {first + distinct.pop() - 1}"
-    return f"seeds from {first} on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
+    distinct_counts = set(counts.values())
+    if len(distinct_counts) == 1:
+        return f"seeds {first_seed} to {first_seed + distinct_counts.pop() - 1}"
+    return f"seeds from {first_seed} on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
 
 
 def build_command(name: str, overrides: Overrides, only: str | None) -> str:

@@ -13,7 +13,7 @@ from flobc.research.experiments.measures import BASELINE_MEASURES, MEASURES, Rou
 
 Points = tuple[str, ...]
 """One point of each axis, in the order of the axes."""
-_STEPS = 200
+_TIME_CURVE_STEPS = 200
 """Number of points of a curve over time."""
 
 
@@ -34,9 +34,11 @@ class PartResults:
         """Return a measure's value at ``points`` by seed. Seeds whose trial lacks the measure are left out."""
         results = self.get_seeds(points)
         targets: Mapping[int, float | None] = dict.fromkeys(results, self.part.target)
-        if measure in BASELINE_MEASURES:
-            own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
-            targets = self.get_values(self.select_points(own | self.part.baseline), BASELINE_MEASURES[measure])
+        if measure in BASELINE_MEASURES:  # each seed's target is then the baseline's value with the same seed
+            point_by_axis = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
+            targets = self.get_values(
+                self.select_points(point_by_axis | self.part.baseline), BASELINE_MEASURES[measure]
+            )
 
         values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
@@ -76,8 +78,10 @@ def group_by_part(experiment: Experiment, results: Mapping[tuple[str, Points, in
     """Return each part of an experiment with the results of its trials."""
     all_results = []
     for part in experiment.parts:
-        own = {(points, seed): result for (name, points, seed), result in results.items() if name == part.name}
-        all_results.append(PartResults(part, own))
+        results_of_part = {
+            (points, seed): result for (name, points, seed), result in results.items() if name == part.name
+        }
+        all_results.append(PartResults(part, results_of_part))
     return all_results
 
 
@@ -116,14 +120,18 @@ def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> C
         return Curve((), ())
 
     # The curve covers the time in which every seed has a model and still runs.
-    start = max(tests[0].virtual_ms for tests in tests_by_seed) / 1000
-    stop = min(tests[-1].virtual_ms for tests in tests_by_seed) / 1000
+    start_s = max(tests[0].virtual_ms for tests in tests_by_seed) / 1000
+    stop_s = min(tests[-1].virtual_ms for tests in tests_by_seed) / 1000
     if until_s is not None:
-        stop = min(stop, until_s)
-    if stop < start:
+        stop_s = min(stop_s, until_s)
+    if stop_s < start_s:
         return Curve((), ())
 
-    xs = [start + (stop - start) * step / _STEPS for step in range(_STEPS + 1)] if stop > start else [start]
+    xs = (
+        [start_s + (stop_s - start_s) * step / _TIME_CURVE_STEPS for step in range(_TIME_CURVE_STEPS + 1)]
+        if stop_s > start_s
+        else [start_s]
+    )
     estimates = [estimate_mean([_find_accuracy(tests, x) for tests in tests_by_seed], PERCENT) for x in xs]
     return Curve(tuple(xs), tuple(estimates))
 
@@ -136,16 +144,16 @@ def _find_accuracy(tests: Sequence[RoundTest], at_s: float) -> float:
 
 def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
     """Return a curve for each trainer: its share of all trust in percent, round by round."""
-    tables = [result.record["trust"] for result in results]
+    tables = [result.record["trust"] for result in results]  # for each seed, the shares by trainer and round
     if not tables or not all(tables):
         return []
 
-    trainers = min(len(table) for table in tables)
+    num_trainers = min(len(table) for table in tables)
     curves = []
-    for trainer in range(trainers):
-        rounds = min(len(table[trainer]) for table in tables)
-        heights = tuple(float(index + 1) for index in range(rounds))
-        shares_by_round = [[100 * table[trainer][index] for table in tables] for index in range(rounds)]
+    for trainer in range(num_trainers):
+        num_rounds = min(len(table[trainer]) for table in tables)
+        heights = tuple(float(index + 1) for index in range(num_rounds))
+        shares_by_round = [[100 * table[trainer][index] for table in tables] for index in range(num_rounds)]
         curves.append(Curve(heights, tuple(estimate_mean(shares, PERCENT) for shares in shares_by_round)))
     return curves
 
@@ -171,30 +179,37 @@ class Verdict:
 
 
 def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
-    """Check a claim against the results."""
+    """Check a claim against the results of its part, and return the outcome with an explanation.
+
+    A claim either bounds a measure, or says which point has its highest or lowest value. The outcome is ``open`` if
+    values are missing, unless the existing values already refute the claim.
+    """
     estimates = {name: _estimate(claim, part_results, name) for name in _list_claimed_points(claim, part_results)}
-    known = {name: estimate for name, estimate in estimates.items() if estimate is not None}
-    wanted = claim.highest if claim.highest is not None else claim.lowest
-    if not known or (wanted is not None and wanted not in known):
+    known_estimates = {name: estimate for name, estimate in estimates.items() if estimate is not None}
+    claimed_best = claim.highest if claim.highest is not None else claim.lowest
+    if not known_estimates or (claimed_best is not None and claimed_best not in known_estimates):
         return Verdict(claim, "open", "not measured yet")
 
-    if wanted is None:
-        outcomes, explanation = _check_bound(claim, known)
+    if claimed_best is None:
+        outcomes, explanation = _check_bound(claim, known_estimates)
     else:
-        outcomes, explanation = _check_best(claim, part_results, wanted, known)
+        outcomes, explanation = _check_best(claim, part_results, claimed_best, known_estimates)
 
     if "open" in outcomes:
         explanation += "; one seed gives no interval"
-    missing = len(estimates) - len(known)
-    if missing:
+    num_missing = len(estimates) - len(known_estimates)
+    if num_missing:
         outcomes.append("open")
-        explanation += f"; {missing} of {len(estimates)} points have no value"
+        explanation += f"; {num_missing} of {len(estimates)} points have no value"
 
     return Verdict(claim, min(outcomes, key=_PRECEDENCE.index, default="open"), explanation)
 
 
 def _judge(estimate: Estimate | None, holds: Callable[[float], bool]) -> Outcome:
-    """Return whether a condition holds at both ends of the interval, at neither, or at one."""
+    """Judge a condition at both ends of an estimate's confidence interval.
+
+    Return ``met`` if it holds at both, ``tie`` at one, ``not met`` at neither, and ``open`` if there is no interval.
+    """
     interval = None if estimate is None else get_interval(estimate)
     if interval is None:
         return "open"
@@ -203,50 +218,59 @@ def _judge(estimate: Estimate | None, holds: Callable[[float], bool]) -> Outcome
     return "tie" if any(map(holds, interval)) else "not met"
 
 
-def _check_bound(claim: Claim, known: dict[str, Estimate]) -> tuple[list[Outcome], str]:
-    """Compare each point with the claim's ``at_most`` or ``at_least``."""
+def _check_bound(claim: Claim, estimates: dict[str, Estimate]) -> tuple[list[Outcome], str]:
+    """Compare each point's estimate with the claim's ``at_most`` or ``at_least``.
+
+    Returns:
+        The outcome at each point, and an explanation that names the worst point.
+    """
     is_upper = claim.at_most is not None
     bound = (claim.at_most if is_upper else claim.at_least) or 0.0
 
     def is_within_bound(value: float) -> bool:
         return value <= bound if is_upper else value >= bound
 
-    outcomes = {name: _judge(estimate, is_within_bound) for name, estimate in known.items()}
+    outcomes = {name: _judge(estimate, is_within_bound) for name, estimate in estimates.items()}
 
     choose = max if is_upper else min
-    worst = choose(known, key=lambda name: known[name].mean)
-    explanation = f"{known[worst]}{_get_unit(claim)}"
-    if worst:  # a claim without the key ``over`` has one point, which has no name
-        explanation += f" at {worst}, the worst of {len(known)}"
+    worst_point = choose(estimates, key=lambda name: estimates[name].mean)
+    explanation = f"{estimates[worst_point]}{_get_unit(claim)}"
+    if worst_point:  # a claim without the key ``over`` has one point, which has no name
+        explanation += f" at {worst_point}, the worst of {len(estimates)}"
     explanation += f"; claimed at {'most' if is_upper else 'least'} {bound:g}"
 
     for outcome in ("not met", "tie"):
-        names = [name for name in known if outcomes[name] == outcome]
-        if set(names) - {worst}:
+        names = [name for name in estimates if outcomes[name] == outcome]
+        if set(names) - {worst_point}:  # the worst point is named above already
             explanation += f"; {outcome} at {', '.join(names)}"
     return list(outcomes.values()), explanation
 
 
 def _check_best(
-    claim: Claim, part_results: PartResults, wanted: str, known: dict[str, Estimate]
+    claim: Claim, part_results: PartResults, claimed_best: str, estimates: dict[str, Estimate]
 ) -> tuple[list[Outcome], str]:
-    """Compare the point ``wanted`` with each other one, seed by seed."""
+    """Check that the point ``claimed_best`` has a higher or lower value than each other point, seed by seed.
+
+    Returns:
+        The outcome against each other point, and an explanation that lists these points by outcome.
+    """
     sign = 1 if claim.highest is not None else -1
-    values = {
+    values_by_point = {
         name: part_results.get_values(part_results.select_points({**claim.of, str(claim.over): name}), claim.measure)
-        for name in known
+        for name in estimates
     }
 
     outcomes: dict[str, Outcome] = {}
-    for name in known:
-        if name == wanted:
+    for name in estimates:
+        if name == claimed_best:
             continue
-        gap = _subtract(values[wanted], values[name])
-        outcomes[name] = "tie" if gap == Estimate(0, 0, 0) else _judge(gap, lambda value: sign * value > 0)
+        gap = _subtract(values_by_point[claimed_best], values_by_point[name])
+        is_always_equal = gap == Estimate(mean=0, low=0, high=0)
+        outcomes[name] = "tie" if is_always_equal else _judge(gap, lambda value: sign * value > 0)
 
-    explanation = f"{wanted} has {known[wanted]}{_get_unit(claim)}"
+    explanation = f"{claimed_best} has {estimates[claimed_best]}{_get_unit(claim)}"
     for outcome, verb in (("not met", "is behind"), ("tie", "ties with"), ("met", "is ahead of")):
-        names = [f"{name} ({show_digits(known[name].mean)})" for name in outcomes if outcomes[name] == outcome]
+        names = [f"{name} ({show_digits(estimates[name].mean)})" for name in outcomes if outcomes[name] == outcome]
         if names:
             explanation += f"; it {verb} {', '.join(names)}"
     return list(outcomes.values()), explanation
@@ -260,17 +284,19 @@ def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:
 
 
 def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | None:
-    """Return the value that a claim checks at the point ``name`` of its axis ``over``.
+    """Return the mean over all seeds of the value that a claim checks at the point ``name`` of its axis ``over``.
 
-    It is the mean over all seeds.
+    With the key ``less``, this value is a difference between two points. Return None if no seed has it.
     """
-    over = {} if claim.over is None else {claim.over: name}
-    values = part_results.get_values(part_results.select_points({**claim.of, **over}), claim.measure)
+    over_selection = {} if claim.over is None else {claim.over: name}
+    values = part_results.get_values(part_results.select_points({**claim.of, **over_selection}), claim.measure)
     if claim.less is None:
         return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
 
-    others = part_results.get_values(part_results.select_points({**over, **claim.less}), claim.measure)
-    return _subtract(values, others)
+    subtracted_values = part_results.get_values(
+        part_results.select_points({**over_selection, **claim.less}), claim.measure
+    )
+    return _subtract(values, subtracted_values)
 
 
 def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:

@@ -57,20 +57,20 @@ def run_locally(
     trials: Sequence[Trial], workers: int, data_directory: Path | None
 ) -> Generator[EndedTrial, None, None]:
     """Run ``workers`` trials at a time, and yield each when it ends. Closing the generator stops all processes."""
-    waiting = list(reversed(trials))
-    running: dict[Future[EndedTrial], tuple[Trial, ProcessPool]] = {}
+    waiting_trials = list(reversed(trials))
+    running_trials: dict[Future[EndedTrial], tuple[Trial, ProcessPool]] = {}
     try:
-        while waiting or running:
-            while waiting and len(running) < workers:
-                trial = waiting.pop()
+        while waiting_trials or running_trials:
+            while waiting_trials and len(running_trials) < workers:
+                trial = waiting_trials.pop()
                 pool = ProcessPool(1, preload=[__name__])  # load torch once instead of in each worker
-                running[pool.submit(_compute, trial, data_directory)] = (trial, pool)
+                running_trials[pool.submit(_compute, trial, data_directory)] = (trial, pool)
 
-            for future in wait(running, return_when=FIRST_COMPLETED).done:
-                trial, pool = running.pop(future)
+            for future in wait(running_trials, return_when=FIRST_COMPLETED).done:
+                trial, pool = running_trials.pop(future)
                 yield _collect(future, trial, pool)
     finally:
-        for _, pool in running.values():
+        for _, pool in running_trials.values():
             pool.kill()
 
 
@@ -112,6 +112,7 @@ def run_in_worker(version: str, trial: Trial, data_directory: Path | None) -> En
 
 
 def _receive(future: Future[EndedTrial], trial: Trial) -> EndedTrial:
+    """Return the outcome of an executor's future. Its errors become a ``FailedTrial``, except for ``UsageError``."""
     if future.cancelled():
         return FailedTrial(trial, "The executor cancelled the trial; check that its cluster still runs.", None)
     try:
@@ -131,6 +132,7 @@ def _collect(future: Future[EndedTrial], trial: Trial, pool: ProcessPool) -> End
 
 
 def _compute(trial: Trial, data_directory: Path | None) -> EndedTrial:
+    """Run one trial in this worker process, and measure its time and memory. Any error gives a ``FailedTrial``."""
     limit_threads()
     keep_freed_memory()
     host = socket.gethostname()

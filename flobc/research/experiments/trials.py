@@ -37,7 +37,7 @@ from flobc.version import __version__
 FORMAT = 5
 """Increase this when the content of records changes, so that older records are not reused."""
 _QUICK_ROUNDS = 3
-_MACHINE = ("data_directory", "workers", "device")
+_MACHINE_SETTINGS = ("data_directory", "workers", "device")
 
 
 @dataclass(frozen=True)
@@ -109,15 +109,15 @@ def list_combinations(part: Part) -> list[tuple[Point, ...]]:
 
     Each combination has one point of every axis, in the order of the axes.
     """
-    points = [axis.points for axis in part.axes]
+    points_by_axis = [axis.points for axis in part.axes]
     if part.vary == "grid":
-        return list(itertools.product(*points))
+        return list(itertools.product(*points_by_axis))
 
-    first = tuple(axis_points[0] for axis_points in points)
-    combinations = [first]
-    for index, axis_points in enumerate(points):
+    first_points = tuple(axis_points[0] for axis_points in points_by_axis)
+    combinations = [first_points]
+    for index, axis_points in enumerate(points_by_axis):
         for point in axis_points[1:]:
-            combinations.append((*first[:index], point, *first[index + 1 :]))
+            combinations.append((*first_points[:index], point, *first_points[index + 1 :]))
     return combinations
 
 
@@ -146,6 +146,10 @@ def _refuse_seed(name: str, scenario: Node) -> None:
 
 
 def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Overrides) -> Iterator[Trial]:
+    """Yield a part's trials: one for each combination of points, each attack of ``worst_of``, and each seed.
+
+    ``name`` is the name of the experiment's file, for messages.
+    """
     seeds = range(experiment.first_seed, experiment.first_seed + count_seeds(experiment, part, overrides))
 
     for points, attack in _iterate_attacks(part):
@@ -208,13 +212,20 @@ def find_data_set(simulation: SimulationSpec) -> Path | None:
 def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage: str | None = None) -> str:
     """Return a digest of everything that a trial's result depends on, except the machine."""
     settings = settings_to_json(simulation.settings)
-    for name in (*_MACHINE, "preset"):
+    for name in (*_MACHINE_SETTINGS, "preset"):
         del settings[name]
 
     scenario = simulation.scenario
-    parts = (scenario.network, scenario.speeds, scenario.churn, scenario.partitions, scenario.clocks, scenario.attacks)
+    scenario_sections = (
+        scenario.network,
+        scenario.speeds,
+        scenario.churn,
+        scenario.partitions,
+        scenario.clocks,
+        scenario.attacks,
+    )
     # The params already contain the digests of rules.
-    code = [
+    code_digests = [
         compute_code_digest(simulation.settings.task),
         *(compute_attack_digest(text, ATTACKS) for text in scenario.attacks.trainers),
         *(compute_attack_digest(text, VALIDATOR_ATTACKS) for text in scenario.attacks.validators),
@@ -226,13 +237,14 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         "settings": settings,
         "params": dataclasses.asdict(simulation.settings.params),
         "run": [scenario.run.invited, scenario.run.time_limit],
-        "simulation": [repr(part) for part in parts],
+        "simulation": [repr(part) for part in scenario_sections],
         "centralised": centralised,
     }
-    if leakage is not None:  # results of trials without it stay valid
+    # These keys are added only if they apply, so that they do not change the digests of other trials.
+    if leakage is not None:
         data["leakage"] = leakage
-    if any(code):
-        data["code"] = [digest.hex() for digest in code]
+    if any(code_digests):
+        data["code"] = [digest.hex() for digest in code_digests]
 
     text = json.dumps(data, sort_keys=True, default=bytes.hex)
     return hashlib.sha256(text.encode()).hexdigest()[:32]
@@ -299,19 +311,22 @@ class TrialStore:
         self.failures: dict[str, Failure] = {}
 
     def describe_machines(self, digests: Iterable[str]) -> list[str]:
-        """Describe each kind of machine that computed one of these trials. If there were several, say how many each."""
-        hosts: dict[str, list[str]] = {}
+        """Return a description of each kind of machine that computed one of the trials with these digests.
+
+        Unless one host computed them all, each description also has its numbers of trials and hosts.
+        """
+        hosts_by_machine: dict[str, list[str]] = {}
         for digest in digests:
             usage = self._runs.get(digest)
             if usage is not None:
-                hosts.setdefault(usage.machine, []).append(usage.host)
+                hosts_by_machine.setdefault(usage.machine, []).append(usage.host)
 
-        distinct = {(machine, host) for machine, names in hosts.items() for host in names}
-        if len(distinct) == 1:
-            return list(hosts)
+        distinct_hosts = {(machine, host) for machine, names in hosts_by_machine.items() for host in names}
+        if len(distinct_hosts) == 1:
+            return list(hosts_by_machine)
         return [
             f"{machine} ({show_count(len(names), 'trial')} on {show_count(len(set(names)), 'host')})"
-            for machine, names in sorted(hosts.items())
+            for machine, names in sorted(hosts_by_machine.items())
         ]
 
     def load(self, trial: Trial) -> TrialResult | None:
@@ -337,7 +352,7 @@ class TrialStore:
         The trial's own file is written last, so if this file exists, the result is complete.
         """
         self._runs[usage.trial] = usage
-        write_lines(self.directory / RUNS, [asdict(each) for _, each in sorted(self._runs.items())])
+        write_lines(self.directory / RUNS, [asdict(trial_usage) for _, trial_usage in sorted(self._runs.items())])
         if self.failures.pop(trial.digest, None) is not None:
             self.write_failures()
 

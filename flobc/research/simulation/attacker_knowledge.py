@@ -94,56 +94,65 @@ class Adversary:
         self.seen: Seen = {}
 
         self._keys = [identity.public_key for identity in self.prepared.trainers]
-        self._arrived: dict[bytes, Payload] = {}
-        self._unmasked: dict[tuple[bytes, int], bytes] = {}
+        self._arrived_payloads: dict[bytes, Payload] = {}
+        self._unmasked_updates: dict[tuple[bytes, int], bytes] = {}
         self._waiting: list[WaitingAttacker] = []
-        self._known: dict[tuple[int, int], tuple[dict[str, Any], frozenset[bytes]]] = {}
+        self._knowledge: dict[tuple[int, int], tuple[dict[str, Any], frozenset[bytes]]] = {}
 
-        self._examined: ChainState | None = None  # the last state in which ``step`` ran; None after any other change
+        self._examined_state: ChainState | None = (
+            None  # the last state in which ``step`` ran; None after any other change
+        )
         self._height = -1
         self._timer: object = None  # identifies the round's current timer
-        self._ending: object = None  # the last timer whose deadline is near
+        self._ending_timer: object = None  # the last timer whose deadline is near
 
     def wrap(self, spec: TrainerSpec, context: TrainerContext) -> TrainerSpec:
-        """Return the trainer that runs in place of ``spec``."""
+        """Return the spec of an attacker if ``spec`` is one, and otherwise the honest trainer's spec.
+
+        Under secure aggregation, an honest trainer also shows omniscient attackers its update before it is masked.
+        """
         if spec.index in self.attacks:
             return build_attacker(spec, context, self.attacks[spec.index], partial(self._take_knowledge, spec.index))
         if self.omniscient and self.engine.coding.masked is not None:
-            return replace(spec, maker=_WatchedMaker(spec.identity.public_key, self._unmasked))
+            return replace(spec, maker=_WatchedMaker(spec.identity.public_key, self._unmasked_updates))
         return spec
 
     def see(self, payload: Payload, state: ChainState) -> None:
         """Register an update that is about to reach the validators."""
         if is_open(state, payload.header):
-            self._arrived[payload.header.update_id] = payload
-            self._examined = None
+            self._arrived_payloads[payload.header.update_id] = payload
+            self._examined_state = None
 
     def hold(self, attacker: WaitingAttacker) -> None:
         """Let an attacker wait for the honest updates."""
         self._waiting.append(attacker)
-        self._examined = None
+        self._examined_state = None
 
     def step(self, state: ChainState) -> None:
         """Let the waiting attackers forge if it is time. Call this after every event."""
-        if not self.omniscient or state is self._examined or state.closed or state.scoring:
+        is_round_closed = state.closed or state.scoring
+        if not self.omniscient or state is self._examined_state or is_round_closed:
             return
-        self._examined = state
+        self._examined_state = state
 
         if state.height != self._height:
             self._forget_decided(state)
         self._dismiss_late(state)
         self._follow_timer(state)
 
-        is_deadline_near = self._ending == self._timer
+        is_deadline_near = self._ending_timer == self._timer
         if self._waiting and (is_deadline_near or self._would_close(state)):
             self._release(state)
 
     def _forget_decided(self, state: ChainState) -> None:
+        """After a new block, forget the updates on which validators can no longer vote."""
         self._height = state.height
-        self._arrived = {update: each for update, each in self._arrived.items() if is_open(state, each.header)}
-        for trainer, base_height in list(self._unmasked):
+        self._arrived_payloads = {
+            update: payload for update, payload in self._arrived_payloads.items() if is_open(state, payload.header)
+        }
+        for trainer, base_height in list(self._unmasked_updates):
             if not is_base_open(state, trainer, base_height):
-                del self._unmasked[trainer, base_height]
+                del self._unmasked_updates[trainer, base_height]
 
     def _dismiss_late(self, state: ChainState) -> None:
         """Drop the attackers that have stopped, and release those whose update no round can use any more."""
@@ -156,35 +165,41 @@ class Adversary:
                 attacker.forge()
 
     def _follow_timer(self, state: ChainState) -> None:
-        """Run the round's timer. While it has none, run the one that the attackers' updates would start (SYNC-8)."""
+        """Keep a copy of the round's timer that ends a little early, so that the attackers can forge in time.
+
+        If the round has no timer yet, copy the timer that the waiting attackers' updates would start (SYNC-8).
+        """
         duration_ms = get_timer_ms(state.params.sync, state.round_view)
-        timer = (state.height, state.core.step, duration_ms is None)
+        timer = (state.height, state.core.step, duration_ms is None)  # a new value means that a new timer starts
         if timer == self._timer or (duration_ms is None and not self._waiting):
             return
         self._timer = timer
 
         def end() -> None:
             if timer == self._timer:
-                self._ending = timer
-                self._examined = None
+                self._ending_timer = timer
+                self._examined_state = None
 
         duration_ms = duration_ms or state.params.sync.round_timeout_ms
         self.clock.call_later(duration_ms * PATIENCE_PPM // (PPM + self.drift_ppm), end)
 
     def _would_close(self, state: ChainState) -> bool:
         """Return whether the round would close with the arrived updates and those of the waiting attackers."""
-        senders = [payload.header.trainer for payload in self._arrived.values()]
+        senders = [payload.header.trainer for payload in self._arrived_payloads.values()]
         senders += [self._keys[attacker.index] for attacker in self._waiting]
 
         view = replace(state.round_view, decided_trainers=tuple(sorted(set(senders))), decided_updates=len(senders))
-        known = {**view.known, "updates": Lazy(self._list_expected, state)}
-        return decide(state.params.sync, replace(view, known=known)) is not None
+        view_values = {**view.known, "updates": Lazy(self._list_expected, state)}
+        return decide(state.params.sync, replace(view, known=view_values)) is not None
 
     def _list_expected(self, state: ChainState) -> list[Update]:
-        arrived = describe_arrivals(state.params, state.height, [payload.header for payload in self._arrived.values()])
+        arrived = describe_arrivals(
+            state.params, state.height, [payload.header for payload in self._arrived_payloads.values()]
+        )
         return arrived + [self._describe(state, attacker) for attacker in self._waiting]
 
     def _describe(self, state: ChainState, attacker: WaitingAttacker) -> Update:
+        """Return the update that a waiting attacker will send, as a synchronisation scheme would see it."""
         return Update(
             self._keys[attacker.index],
             attacker.base_height,
@@ -195,39 +210,44 @@ class Adversary:
 
     def _release(self, state: ChainState) -> None:
         """Show the waiting attackers the round's honest updates, and let them forge theirs."""
-        waiting = sorted(self._waiting, key=lambda attacker: attacker.index)
+        waiting_attackers = sorted(self._waiting, key=lambda attacker: attacker.index)
         self._waiting = []
-        numbers = [attacker.index for attacker in waiting]
+        waiting_numbers = [attacker.index for attacker in waiting_attackers]
 
-        arrived = self._find_newest_payloads()
-        honest = self._decode_honest(arrived)
-        seen = frozenset(header.update_id for header, _ in honest)
-        if honest:
-            updates = tuple(describe_arrival(state.params, state.height, header) for header, _ in honest)
-            vectors = [vector for _, vector in honest]
+        newest_payloads = self._find_newest_payloads()
+        honest_updates = self._decode_honest(newest_payloads)
+        honest_ids = frozenset(header.update_id for header, _ in honest_updates)
+        if honest_updates:
+            updates = tuple(describe_arrival(state.params, state.height, header) for header, _ in honest_updates)
+            vectors = [vector for _, vector in honest_updates]
         else:  # the attackers know only their own true updates
-            updates = tuple(self._describe(state, attacker) for attacker in waiting)
-            vectors = [attacker.trained - attacker.base for attacker in waiting]
+            updates = tuple(self._describe(state, attacker) for attacker in waiting_attackers)
+            vectors = [attacker.trained - attacker.base for attacker in waiting_attackers]
 
-        attackers_in_round = {index for index in arrived if index in self.attacks}.union(numbers)
-        common = {
+        attackers_in_round = {index for index in newest_payloads if index in self.attacks}.union(waiting_numbers)
+        round_knowledge = {
             "updates": updates,
             "vectors": view_read_only(np.stack(vectors)),
             "attackers": len(attackers_in_round),
         }
-        by_base = {attacker.base_height: attacker for attacker in waiting}
-        shared = {height: common | self._build_knowledge(attacker) for height, attacker in by_base.items()}
+        attacker_by_base = {attacker.base_height: attacker for attacker in waiting_attackers}
+        knowledge_by_base = {
+            height: round_knowledge | self._build_knowledge(attacker) for height, attacker in attacker_by_base.items()
+        }
 
-        for attacker in waiting:
+        # An attacker's accomplices are the waiting attackers with the same kind of attack, including itself.
+        for attacker in waiting_attackers:
             kind = type(self.attacks[attacker.index])
-            accomplices = [index for index in numbers if type(self.attacks[index]) is kind]
-            known = shared[attacker.base_height] | {"accomplices": accomplices}
-            self._known[attacker.index, attacker.base_height] = (known, seen)
+            accomplices = [index for index in waiting_numbers if type(self.attacks[index]) is kind]
+            knowledge = knowledge_by_base[attacker.base_height] | {"accomplices": accomplices}
+            self._knowledge[attacker.index, attacker.base_height] = (knowledge, honest_ids)
             attacker.forge()
 
     def _find_newest_payloads(self) -> dict[int, Payload]:
         """Return each trainer's newest update that has arrived, in the order of the trainers' numbers."""
-        ordered = sorted(self._arrived.values(), key=lambda payload: (payload.header.base_height, payload.header.k))
+        ordered = sorted(
+            self._arrived_payloads.values(), key=lambda payload: (payload.header.base_height, payload.header.k)
+        )
         newest = {payload.header.trainer: payload for payload in ordered}
         return {index: newest[key] for index, key in enumerate(self._keys) if key in newest}
 
@@ -240,18 +260,22 @@ class Adversary:
         return honest
 
     def _take_knowledge(self, index: int, duty: Train) -> dict[str, Any] | None:
-        if (index, duty.base_height) not in self._known:
+        """Return and forget what attacker ``index`` was shown for this training, or None if it was shown nothing.
+
+        The ids of the honest updates that it saw are recorded in ``seen``.
+        """
+        if (index, duty.base_height) not in self._knowledge:
             return None
 
-        known, seen = self._known.pop((index, duty.base_height))
-        self.seen[self._keys[index], duty.base_height, duty.k] = seen
-        return known
+        knowledge, honest_ids = self._knowledge.pop((index, duty.base_height))
+        self.seen[self._keys[index], duty.base_height, duty.k] = honest_ids
+        return knowledge
 
     def _decode(self, payload: Payload) -> Vector | None:
         """Return an honest update, or None if an earlier process has masked it."""
         coding = self.engine.coding
         if coding.masked is not None:
-            chunk = self._unmasked.get((payload.header.trainer, payload.header.base_height))
+            chunk = self._unmasked_updates.get((payload.header.trainer, payload.header.base_height))
             return None if chunk is None else decode_floats(memoryview(chunk))
         return decode_update(self.engine.reader.read(payload), coding.layout, coding.codec, coding.chunk_size).update
 
@@ -259,23 +283,26 @@ class Adversary:
         """Return the values of ``AttackContext`` that all attackers with this base share."""
         prepared = self.prepared
         height = attacker.base_height
-        before = self.blocks.get(height - 1) if height > 1 else None
-        previous = prepared.initial_model if before is None else self.engine.get_model(before.header.model)
+        previous_block = self.blocks.get(height - 1) if height > 1 else None
+        previous_model = (
+            prepared.initial_model if previous_block is None else self.engine.get_model(previous_block.header.model)
+        )
 
-        agreed: ByteBoundedMemo[Any] = ByteBoundedMemo(0, lambda _: 0)
+        # Results that the attackers compute once and share. Each counts as 0 bytes, so none is evicted.
+        shared_results: ByteBoundedMemo[Any] = ByteBoundedMemo(limit_bytes=0, measure=lambda _: 0)
         seed = derive_seed(prepared.settings.seed, "attackers", height)
         return {
-            "last_step": attacker.base - previous,
+            "last_step": attacker.base - previous_model,
             "first": prepared.initial_model,
             "rounds": prepared.settings.rounds,
             "layout": self.engine.coding.layout,
-            "examples": self._pooled,
-            "train": build_train(prepared.task, self._pooled, attacker.settings, seed),
-            "once": lambda name, compute: agreed.get(name.encode(), compute),
+            "examples": self._pooled_examples,
+            "train": build_train(prepared.task, self._pooled_examples, attacker.settings, seed),
+            "once": lambda name, compute: shared_results.get(name.encode(), compute),
         }
 
     @cached_property
-    def _pooled(self) -> Examples:
+    def _pooled_examples(self) -> Examples:
         """The attackers' examples. A task that divides its data itself can train on only one shard at a time."""
         if has_capability(self.prepared.task, PartitionedTask) or self.prepared.settings.partition == "shared":
             return self.shards[min(self.attacks)]

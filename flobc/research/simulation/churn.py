@@ -37,6 +37,8 @@ def plan_churn(scenario: Scenario, settings: ResolvedSettings, clock: Scheduler,
     """Schedule the scenario's events and repeated crashes on ``clock``."""
 
     def plan_crash(index: int, rate: RateScenario, node: Node, turn: int) -> None:
+        """Schedule a node's next crash and restart. ``index`` is the rate's number; ``turn`` counts earlier crashes."""
+
         def crash() -> None:
             actions.crash(node)
             if rate.back_after is not None:
@@ -50,7 +52,7 @@ def plan_churn(scenario: Scenario, settings: ResolvedSettings, clock: Scheduler,
         after_ms = draw(Exponential(mean=rate.crash_every), settings.seed, "crash", index, str(node), turn)
         clock.call_later(max(1, after_ms), crash)
 
-    by_event = {
+    action_by_event = {
         "join": actions.start,
         "return": actions.start,
         "leave": actions.leave,
@@ -59,7 +61,7 @@ def plan_churn(scenario: Scenario, settings: ResolvedSettings, clock: Scheduler,
     }
     for index, event in enumerate(scenario.churn.events):
         for node in list_nodes(event, settings, "event", index):
-            clock.call_later(event.at, functools.partial(by_event[event.what], node))
+            clock.call_later(event.at, functools.partial(action_by_event[event.what], node))
             if event.what == "join" and node.role == "validator":
                 clock.call_later(event.at, functools.partial(actions.admit, node))
 

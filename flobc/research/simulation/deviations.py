@@ -30,13 +30,14 @@ def validate_rule(settings: ResolvedSettings) -> None:
     Raises:
         ParameterError: If the aggregation rule needs more updates.
     """
-    updates = count_sample(settings.params.sync, settings.trainers)
-    rule = build_rule_spec(settings.params.aggregation, updates)
-    if updates < minimum_updates(rule):
+    num_updates = count_sample(settings.params.sync, settings.trainers)
+    rule = build_rule_spec(settings.params.aggregation, num_updates)
+    if num_updates < minimum_updates(rule):
         raise ParameterError(
             "aggregator",
-            f"The aggregator {rule.name} needs {minimum_updates(rule)} updates here, but a round has only {updates}, "
-            "so blocks would take a clipped mean instead; let more trainers take part, or change --aggregator.",
+            f"The aggregator {rule.name} needs {minimum_updates(rule)} updates here, but a round has only "
+            f"{num_updates}, so blocks would take a clipped mean instead; let more trainers take part, or change "
+            "--aggregator.",
         )
 
 
@@ -53,32 +54,40 @@ def list_deviations(result: RunResult, scenario: Scenario, seen: Seen) -> list[s
 
 
 def _describe_shares(settings: ResolvedSettings, scenario: Scenario) -> Iterator[str]:
+    """Yield a sentence for each attack whose share was not clearly rounded to the nearest number of nodes."""
     attacks = [(text, settings.trainers, "trainer") for text in settings.attacks]
     attacks += [(text, settings.validators, "validator") for text in scenario.attacks.validators]
 
-    for text, nodes, role in attacks:
+    for text, num_nodes, role in attacks:
         spec = split_share(text)
-        count = spec.count_attackers(nodes)
-        if not spec.names and abs(count - spec.fraction * nodes) > _UNEXPECTED_ROUNDING:
-            yield f"The share of {text} was rounded to {count} of {show_count(nodes, role)}, or {count / nodes:.0%}."
+        num_attackers = spec.count_attackers(num_nodes)
+        if not spec.names and abs(num_attackers - spec.fraction * num_nodes) > _UNEXPECTED_ROUNDING:
+            yield (
+                f"The share of {text} was rounded to {num_attackers} of {show_count(num_nodes, role)}, "
+                f"or {num_attackers / num_nodes:.0%}."
+            )
 
 
 def _describe_rule(result: RunResult) -> Iterator[str]:
+    """Yield a sentence for each way in which the aggregation differed from what the rule's name suggests."""
     settings = result.prepared.settings
     params = settings.params.aggregation
 
-    replaced = sum(block.header.rule == CLIPPED_MEAN for block in result.blocks)
-    if replaced:
+    num_fallbacks = sum(block.header.rule == CLIPPED_MEAN for block in result.blocks)
+    if num_fallbacks:
         yield (
-            f"{replaced} of {show_count(len(result.blocks), 'block')} had too few updates for the aggregator, and took "
-            "a clipped mean instead; --min-updates makes rounds wait for more."
+            f"{num_fallbacks} of {show_count(len(result.blocks), 'block')} had too few updates for the aggregator, "
+            "and took a clipped mean instead; --min-updates makes rounds wait for more."
         )
 
-    updates = count_sample(settings.params.sync, settings.trainers)
-    assumed = build_rule_spec(params, updates).byzantine
-    requested = params.byzantine_ppm * updates / PPM
-    if get_traits(params.rule).selects and requested - assumed > _UNEXPECTED_ROUNDING:
-        yield f"{params.rule} rounds its share byzantine down, so it assumed {assumed} of {updates} updates to be bad."
+    num_updates = count_sample(settings.params.sync, settings.trainers)
+    assumed_byzantine = build_rule_spec(params, num_updates).byzantine
+    requested_byzantine = params.byzantine_ppm * num_updates / PPM
+    if get_traits(params.rule).selects and requested_byzantine - assumed_byzantine > _UNEXPECTED_ROUNDING:
+        yield (
+            f"{params.rule} rounds its share byzantine down, so it assumed {assumed_byzantine} of {num_updates} "
+            "updates to be bad."
+        )
 
     if params.rule == "centered_clipping":
         yield (
@@ -88,21 +97,28 @@ def _describe_rule(result: RunResult) -> Iterator[str]:
 
 
 def _describe_trust(result: RunResult) -> Iterator[str]:
+    """Yield a sentence if a plug-in trust policy left trainers at the lowest or highest possible trust."""
     params = result.state.params.trust
-    limited = sum(entry.trust in (params.floor, params.cap) for entry in result.state.core.trust.entries.values())
-    if limited and params.policy not in POLICIES:
+    num_at_limit = sum(entry.trust in (params.floor, params.cap) for entry in result.state.core.trust.entries.values())
+    if num_at_limit and params.policy not in POLICIES:
         yield (
-            f"The trust of {show_count(limited, 'trainer')} ended at {params.floor / PPM:g} or {params.cap / PPM:g}, "
-            "beyond which no policy can move it; trust_floor and trust_cap set these limits."
+            f"The trust of {show_count(num_at_limit, 'trainer')} ended at {params.floor / PPM:g} or "
+            f"{params.cap / PPM:g}, beyond which no policy can move it; trust_floor and trust_cap set these limits."
         )
 
 
 def _describe_attacks(result: RunResult, scenario: Scenario) -> Iterator[str]:
+    """Yield sentences on attacks that had no effect: identical updates, and false scores on a chain without scoring."""
     attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
-    decisions = (item for block in result.blocks for item in block.body.decisions if item.trainer in attackers)
-    copies = sum(item.reason is Reason.DUPLICATE for item in decisions)
-    if copies:
-        yield f"The rules did not get {show_count(copies, 'update')} of attackers with the same bytes as another one."
+    decisions = (
+        decision for block in result.blocks for decision in block.body.decisions if decision.trainer in attackers
+    )
+    num_duplicates = sum(decision.reason is Reason.DUPLICATE for decision in decisions)
+    if num_duplicates:
+        yield (
+            f"The rules did not get {show_count(num_duplicates, 'update')} of attackers with the same bytes as "
+            "another one."
+        )
 
     if result.state.params.scoring.mode == "none":
         for text in scenario.attacks.validators:
@@ -111,22 +127,28 @@ def _describe_attacks(result: RunResult, scenario: Scenario) -> Iterator[str]:
 
 
 def _describe_late(result: RunResult) -> Iterator[str]:
-    late = [update.trainer for update in result.undecided_updates if update.is_late]
-    if not late:
+    """Yield a sentence on the updates that came too late for any block, if there are any."""
+    late_trainers = [update.trainer for update in result.undecided_updates if update.is_late]
+    if not late_trainers:
         return
 
-    decided = {decision.trainer for block in result.blocks for decision in block.body.decisions}
-    never_decided = sum(result.prepared.trainers[index].public_key not in decided for index in set(late))
-    lost = f", and {show_count(never_decided, 'trainer')} never counted" if never_decided else ""
+    decided_keys = {decision.trainer for block in result.blocks for decision in block.body.decisions}
+    num_never_decided = sum(
+        result.prepared.trainers[index].public_key not in decided_keys for index in set(late_trainers)
+    )
+    never_counted_clause = (
+        f", and {show_count(num_never_decided, 'trainer')} never counted" if num_never_decided else ""
+    )
 
     option = "--round-timeout" if result.state.params.sync.scheme == "bsp" else "--max-staleness"
     yield (
-        f"{show_count(len(late), 'update')} of {show_count(len(set(late)), 'trainer')} came too late for any "
-        f"block{lost}; a higher {option} gives them more time."
+        f"{show_count(len(late_trainers), 'update')} of {show_count(len(set(late_trainers)), 'trainer')} came too "
+        f"late for any block{never_counted_clause}; a higher {option} gives them more time."
     )
 
 
 def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:
+    """Yield sentences on omniscient attackers that delayed rounds, or did not see exactly the honest updates."""
     pairs = _pair_with_honest_updates(result, seen) if seen else []
     if not pairs:
         return
@@ -134,16 +156,19 @@ def _describe_knowledge(result: RunResult, seen: Seen) -> Iterator[str]:
     if result.state.params.sync.scheme == "adaptive":
         yield "Attackers waited for the honest updates, so the scheme adaptive took them for slow and waited longer."
 
-    forged = show_count(len(pairs), "forged update")
-    blind = sum(not known for known, _ in pairs)
-    if blind:
-        yield f"For {blind} of {forged}, no honest update had come, so the attackers saw only their own true updates."
-
-    inexact = sum(bool(known) and known != honest for known, honest in pairs)
-    if inexact:
+    forged_updates_text = show_count(len(pairs), "forged update")
+    num_blind = sum(not seen_ids for seen_ids, _ in pairs)
+    if num_blind:
         yield (
-            f"For {inexact} of {forged}, the attackers did not see exactly the honest updates of the same block, "
-            "because updates arrived while the round was closing."
+            f"For {num_blind} of {forged_updates_text}, no honest update had come, so the attackers saw only their "
+            "own true updates."
+        )
+
+    num_inexact = sum(bool(seen_ids) and seen_ids != honest_ids for seen_ids, honest_ids in pairs)
+    if num_inexact:
+        yield (
+            f"For {num_inexact} of {forged_updates_text}, the attackers did not see exactly the honest updates of "
+            "the same block, because updates arrived while the round was closing."
         )
 
 
@@ -153,12 +178,12 @@ def _pair_with_honest_updates(result: RunResult, seen: Seen) -> list[tuple[froze
 
     pairs = []
     for block in result.blocks:
-        ordered = sorted(block.body.decisions, key=lambda decision: (decision.base_height, decision.k))
-        newest = {decision.trainer: decision for decision in ordered}.values()
-        honest = {decision.update for decision in newest if decision.trainer not in attackers}
+        oldest_first = sorted(block.body.decisions, key=lambda decision: (decision.base_height, decision.k))
+        newest_decisions = {decision.trainer: decision for decision in oldest_first}.values()
+        honest_ids = {decision.update for decision in newest_decisions if decision.trainer not in attackers}
 
-        for decision in newest:
-            known = seen.get((decision.trainer, decision.base_height, decision.k))
-            if known is not None:
-                pairs.append((known, honest))
+        for decision in newest_decisions:
+            seen_ids = seen.get((decision.trainer, decision.base_height, decision.k))
+            if seen_ids is not None:
+                pairs.append((seen_ids, honest_ids))
     return pairs

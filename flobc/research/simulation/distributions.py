@@ -129,10 +129,10 @@ def distribution_of(kind: ValueType) -> PlainValidator:
             return Constant(value=parse_value(kind, value))
 
         context = {**(info.context or {}), "kind": kind}
-        given = _NamedDistribution.model_validate(value, context=context).list_given()
-        if len(given) != 1:
+        distributions = _NamedDistribution.model_validate(value, context=context).list_given()
+        if len(distributions) != 1:
             raise ValueError(f"must be {kind.expected}, or one of {', '.join(_NamedDistribution.model_fields)}.")
-        return next(iter(given.values()))
+        return next(iter(distributions.values()))
 
     return PlainValidator(validate)
 
@@ -162,9 +162,9 @@ def choose_share(share_ppm: int, count: int, seed: int, *labels: object) -> tupl
     if share_ppm == PPM:
         return tuple(range(count))
 
-    wanted = max(1, (count * share_ppm + PPM // 2) // PPM)  # rounded to the nearest number
-    ranked = sorted(range(count), key=lambda number: (derive_bits(seed, *labels, number), number))
-    return tuple(sorted(ranked[:wanted]))
+    num_chosen = max(1, (count * share_ppm + PPM // 2) // PPM)  # rounded to the nearest number
+    shuffled_numbers = sorted(range(count), key=lambda number: (derive_bits(seed, *labels, number), number))
+    return tuple(sorted(shuffled_numbers[:num_chosen]))
 
 
 _PERCENT = share(1)

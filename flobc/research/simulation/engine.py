@@ -56,7 +56,14 @@ from flobc.protocol.roles.update_queue import is_open
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.research.attacks.attacker_builder import fit_attack
 from flobc.research.simulation.attacker_knowledge import Adversary
-from flobc.research.simulation.memory_budget import DECODED_BYTES, HELD_BYTES, LARGE_BYTES, has_room, scores_ahead
+from flobc.research.simulation.memory_budget import (
+    DECODED_BYTES,
+    HELD_BYTES,
+    LARGE_BYTES,
+    count_model_bytes,
+    has_room,
+    scores_ahead,
+)
 from flobc.research.simulation.node_behaviour import choose_behaviour
 from flobc.research.simulation.result_collector import ResultCollector
 from flobc.research.simulation.scenario import Scenario
@@ -66,12 +73,12 @@ from flobc.research.simulation.trainers import FIRST_ENTROPY, Trainers, Training
 
 logger = logging.getLogger(__name__)
 
-_KEPT_IF_LARGE_BYTES = 1 << 26
+_MAX_KEPT_FREE_BYTES = 1 << 26
 NETWORK_MS = 5
 """Virtual time from publishing a payload until all validators have it."""
 TEST_MS = 1
 """Virtual time of a test, which does not affect the chain."""
-_COMPUTED = ("train", "evaluate", "score", "assess", "test")
+_TASK_JOBS = ("train", "evaluate", "score", "assess", "test")
 """The jobs that call the task, which can be in other processes."""
 
 
@@ -87,7 +94,7 @@ class EngineDeps:
         prepared: The task, the genesis, the first model and the keys of all nodes.
         shards: The data of each node, and the test set.
         stores: Where log, blocks, payloads, models and seals are kept.
-        observer: Is notified of each update, round and test.
+        observer: An object that is notified of each update, round and test.
         workers: The number of worker threads; 0 means one per core.
         computing: A task that trains and scores instead of the chain's task, for example in other processes.
         tests_from: The models before this height are not tested, except the first and the last.
@@ -130,7 +137,7 @@ class SimulationEngine:
         genesis = prepared.genesis
 
         self._settings = settings
-        self._monitored = get_monitored(genesis, settings.monitor)
+        self._monitored_metric = get_monitored(genesis, settings.monitor)
         self._deps = deps
         self._scenario = scenario
 
@@ -142,7 +149,7 @@ class SimulationEngine:
         self._checks_together = self._is_virtual and not self.lags and can_check_together(genesis.params)
         self._holds_updates = has_room(genesis, settings.trainers)
         if not self._holds_updates:
-            limit_kept_memory(_KEPT_IF_LARGE_BYTES)
+            limit_kept_memory(_MAX_KEPT_FREE_BYTES)
 
         # If worker processes compute, half of the threads only wait for them. The others can encode.
         self._executor = build_executor(2 * deps.workers if in_processes else deps.workers)
@@ -169,14 +176,16 @@ class SimulationEngine:
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
 
-        self._own_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
-        self._signed: dict[tuple[bytes, int, int], bytes] = {}  # ids from before a restart, by trainer, base and k
+        # The payloads that trainers in this process have signed, by update id. They need no check of the signature.
+        self._local_payloads: WeakValueDictionary[bytes, Payload] = WeakValueDictionary()
+        # The ids of the updates that were signed before a restart, by trainer, base height and k.
+        self._ids_before_restart: dict[tuple[bytes, int, int], bytes] = {}
         self._open: dict[bytes, UpdateHeader] = {}  # the delivered updates that a block can still decide
         self._arrivals: Counter[int] = Counter()  # how many updates are on their way, by the time of their arrival
-        self._is_arriving = False
+        self._awaits_more_arrivals = False
 
         self._rounds = 0
-        self._parent = self.state.head.certified_header
+        self._parent_header = self.state.head.certified_header
         self.best: BestModel | None = None
 
     @property
@@ -195,7 +204,7 @@ class SimulationEngine:
         """
         self._rounds = rounds
         self._start_nodes()
-        if self._has_stalled():  # before the run was resumed
+        if self._has_stalled():  # --patience had already ended the run that is being resumed
             self._rounds = self.state.height
             if build_training_plan(self.state, self._deps.prepared.settings.training) is not None:
                 logger.warning(
@@ -234,7 +243,7 @@ class SimulationEngine:
     def _build_clock(self) -> Scheduler:
         if not self._is_virtual:
             return WallScheduler(self._executor)
-        remote_jobs = () if self._deps.computing is None else _COMPUTED
+        remote_jobs = () if self._deps.computing is None else _TASK_JOBS
         return VirtualScheduler(self._executor, remote_jobs)
 
     def _build_learning_engine(self) -> LearningEngine:
@@ -248,11 +257,12 @@ class SimulationEngine:
             deps.stores.payloads.get,
             cache_bytes=HELD_BYTES if self._holds_updates else 0,
             reader=PayloadReader(genesis, deps.prepared.validators),
-            saves_memory=4 * genesis.model.size > LARGE_BYTES,
+            saves_memory=count_model_bytes(genesis) > LARGE_BYTES,
             decoded_bytes=DECODED_BYTES if self._settings.validators > 1 else 0,
         )
 
     def _build_adversary(self) -> Adversary:
+        """Return the coordinator of all attacking trainers, with each attack fitted to the task and the data."""
         deps = self._deps
         attacks = {
             index: fit_attack(attack, deps.prepared.task, lambda: deps.shards, index)
@@ -270,6 +280,7 @@ class SimulationEngine:
         )
 
     def _build_trainers(self) -> Trainers:
+        """Return the simulated trainers, which send their updates and requests through this engine's methods."""
         prepared = self._deps.prepared
         stores = self._deps.stores
 
@@ -277,7 +288,7 @@ class SimulationEngine:
         context = TrainerContext(
             self._engine,
             self._settings.seed,
-            on_signed=self._keep_own,
+            on_signed=self._remember_local_update,
             ahead=caches_candidates or self._scores_ahead,
             hold=(lambda vector: vector) if self._holds_updates else move_to_file,
             max_updates=count_affordable(prepared.genesis.params.privacy, self._settings.dp_epsilon),
@@ -323,7 +334,7 @@ class SimulationEngine:
         from its beginning, so that a resumed run produces the same blocks as an uninterrupted one.
         """
         sync = self.state.params.sync
-        accepts_stale_updates = is_base_allowed(sync, 0, 1)
+        accepts_stale_updates = is_base_allowed(sync, base_height=0, head_height=1)
         repeats_round = self._is_virtual and sync.scheme == "bsp" and not accepts_stale_updates
         if repeats_round:
             self.log.rewind_to_last_block()
@@ -343,17 +354,18 @@ class SimulationEngine:
         sync = self.state.params.sync
         last_trained_base = self.state.height - 1 if repeats_round else self.state.height
 
-        newest = {}
+        newest_headers = {}
         for header in self._deps.stores.payloads.list_headers():
             if header.base_height <= last_trained_base:
-                newest[header.trainer] = header  # even if it came too late, because it costs privacy (PRIV-16)
+                # An update that came too late for any block counts too, because it has cost privacy (PRIV-16).
+                newest_headers[header.trainer] = header
 
             if repeats_round:  # after a power failure, the log may lack records of updates whose payloads survived
-                self._signed[header.trainer, header.base_height, header.k] = compute_update_id(header)
+                self._ids_before_restart[header.trainer, header.base_height, header.k] = compute_update_id(header)
             elif is_base_allowed(sync, header.base_height, self.state.height):
                 self._arrive_again(header)
 
-        self._trainers.remember(newest)
+        self._trainers.remember(newest_headers)
 
     def _arrive_again(self, header: UpdateHeader) -> None:
         """Deliver an update that was published before the run was resumed."""
@@ -376,17 +388,21 @@ class SimulationEngine:
         return ValidatorNode(environment, prepared.validators[index], scorer, stores.seals)
 
     def _wake_trainers(self, state: ChainState) -> list[int]:
-        """Return the trainers that are drawn or may want to join. The others sleep, so that they need no memory."""
+        """Put the members that were not sampled for this round to sleep, so that they need no memory.
+
+        Returns:
+            The numbers of all other trainers: those that were sampled, and those that may still want to join.
+        """
         sample = state.core.samples.get(state.height)
         if sample is None:
             return list(range(self._settings.trainers))
 
-        resting = state.core.trainers.keys() - sample
+        unsampled_keys = state.core.trainers.keys() - sample
         keys = [identity.public_key for identity in self._deps.prepared.trainers]
         for index, key in enumerate(keys):
-            if key in resting:
+            if key in unsampled_keys:
                 self._trainers.let_sleep(index)
-        return [index for index, key in enumerate(keys) if key not in resting]
+        return [index for index, key in enumerate(keys) if key not in unsampled_keys]
 
     def _open_round(self, state: ChainState) -> None:
         """Let the trainers start from the newest model, after the evaluation that may change their configuration."""
@@ -406,40 +422,43 @@ class SimulationEngine:
         Otherwise anyone could send a false payload that takes the place of the real payload (ROUND-4).
         """
         header = payload.header
-        signed_before = self._signed.get((header.trainer, header.base_height, header.k))
-        if signed_before is not None and signed_before != compute_update_id(header):
-            stored = self._load_genuine(signed_before)
-            if stored is None:
+        id_before_restart = self._ids_before_restart.get((header.trainer, header.base_height, header.k))
+        if id_before_restart is not None and id_before_restart != compute_update_id(header):
+            stored_payload = self._load_genuine(id_before_restart)
+            if stored_payload is None:
                 return
-            payload = stored  # only the update that was signed first counts (ROUND-2)
-        update = compute_update_id(payload.header)
+            payload = stored_payload  # only the update that was signed first counts (ROUND-2)
+        update_id = compute_update_id(payload.header)
 
         transit_ms = self._send(index, payload.header, self.clock.now_ms - waited_ms)
         delay_ms = max(0, transit_ms - waited_ms)
         self.collector.on_published(payload.header)
-        if self.adversary.omniscient:  # just before the validators, or this update could close the round
+        if self.adversary.omniscient:
+            # The attackers see the update 1 ms before the validators, who might close the round with it.
             self.clock.call_later(max(0, delay_ms - 1), lambda: self.adversary.see(payload, self.state))
 
         due_ms = self.clock.now_ms + delay_ms
         self._arrivals[due_ms] += 1
 
         def receive() -> bool:
-            genuine = self._own_payloads.get(update) is payload or is_genuine(payload)
-            if genuine and not is_stored():
-                self._deps.stores.payloads.put(update, payload)
-            return genuine
+            """Store the payload if its trainer has signed it, and return whether this is so."""
+            is_authentic = self._local_payloads.get(update_id) is payload or is_genuine(payload)
+            if is_authentic and not is_stored():
+                self._deps.stores.payloads.put(update_id, payload)
+            return is_authentic
 
         def is_stored() -> bool:
-            if isinstance(payload.chunks, LazyChunks):
+            if isinstance(payload.chunks, LazyChunks):  # such chunks are read from the store
                 return True
-            return update == signed_before and self._load_genuine(update) is not None
+            return update_id == id_before_restart and self._load_genuine(update_id) is not None
 
-        def arrive(genuine: bool) -> None:
+        def arrive(is_authentic: bool) -> None:
+            """Deliver the update, and note whether more updates arrive in the same millisecond."""
             self._arrivals[due_ms] -= 1
             if not self._arrivals[due_ms]:
                 del self._arrivals[due_ms]
-            self._is_arriving = self._checks_together and due_ms in self._arrivals
-            if genuine:
+            self._awaits_more_arrivals = self._checks_together and due_ms in self._arrivals
+            if is_authentic:
                 self._arrive(payload.header)
 
         self.clock.submit("receive", receive, delay_ms, arrive)
@@ -456,31 +475,33 @@ class SimulationEngine:
             return None
         return payload if payload is not None and is_genuine(payload) else None
 
-    def _keep_own(self, payload: Payload, made: EncodedUpdate) -> Payload:
-        """Evaluate or cache the candidate of an update, so that validators in this process need not decode it.
+    def _remember_local_update(self, payload: Payload, encoded_update: EncodedUpdate) -> Payload:
+        """Remember an update that a trainer in this process has just signed, and return the payload to publish.
 
-        If the updates of a round are too large for this, store the update at once, and return the stored payload. Its
-        chunks need no memory.
+        The update's candidate model is evaluated at once or cached, so that validators need not decode the update. If
+        the updates of a round are too large to stay in memory, the payload is stored at once. The stored payload is
+        then returned, because its chunks need no memory.
         """
         header = payload.header
         payloads = self._deps.stores.payloads
-        update = compute_update_id(header)
+        update_id = compute_update_id(header)
 
-        first = self._signed.get((header.trainer, header.base_height, header.k), update)
-        if not self._holds_updates and first == update:
-            payloads.put(update, payload)
-            payload = payloads.get(update) or payload
-        self._own_payloads[update] = payload
+        first_signed_id = self._ids_before_restart.get((header.trainer, header.base_height, header.k), update_id)
+        if not self._holds_updates and first_signed_id == update_id:
+            payloads.put(update_id, payload)
+            payload = payloads.get(update_id) or payload
+        self._local_payloads[update_id] = payload
         if header.trainer not in self._attackers:
-            self._engine.remember_faultless(update)
+            self._engine.remember_faultless(update_id)
 
-        candidate = made.candidate
-        # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
+        candidate = encoded_update.candidate
+        # This runs on a worker thread, so ``self.state`` may be newer than the update's base. That does no harm: the
+        # norm bound of a base never changes, so a newer state has the same bound, or none.
         if self._scores_ahead and candidate is not None and not exceeds_norm_bound(self.state, header):
             for scorer in self._scorers:
-                scorer.evaluate_ahead(update, candidate)
+                scorer.evaluate_ahead(update_id, candidate)
         if self._holds_updates:
-            self._engine.remember_own(update, made.chunks, None if self._scores_ahead else candidate)
+            self._engine.remember_own(update_id, encoded_update.chunks, None if self._scores_ahead else candidate)
         return payload
 
     def _arrive(self, header: UpdateHeader) -> None:
@@ -505,13 +526,13 @@ class SimulationEngine:
         return self.state.height >= self._rounds and self.state.height in self.collector.tests
 
     def _is_finished_or_over(self) -> bool:
-        """Like ``_is_finished``, but make the newest block the last one if too few trainers have steps left."""
+        """Like ``_is_finished``, but end the run at the newest block if too many trainers' scripts have finished."""
         is_finished = self._is_finished()
         if is_finished or self.state.height >= self._rounds or not is_over(self.state):
             return is_finished
 
         self._rounds = self.state.height
-        if 0 < self._rounds < self._deps.tests_from:
+        if 0 < self._rounds < self._deps.tests_from:  # the test of this model was skipped, but now it is the last
             self._test_model()
         return self._is_finished()
 
@@ -520,13 +541,14 @@ class SimulationEngine:
             self.adversary.step(self.state)
 
     def _step_validators(self) -> None:
-        if self._is_arriving:  # so that one job checks all updates of this millisecond
+        """Let all validators act until none of them has anything left to do, or the last block is committed."""
+        if self._awaits_more_arrivals:  # wait for all updates of this millisecond, so that one job checks them together
             return
 
         while self.state.height < self._rounds:
             self._approve_training()
-            moved = [node.step() for node in self._nodes]  # a list, so that every validator takes its step
-            if not any(moved):
+            has_acted = [node.step() for node in self._nodes]  # a list, so that every validator takes its step
+            if not any(has_acted):
                 return
 
     def _approve_training(self) -> None:
@@ -542,24 +564,28 @@ class SimulationEngine:
                 self.log.publish(approval)
 
     def _record_block(self, state: ChainState) -> None:
-        self.best = choose_best(self.best, self._parent, state.head.certified_header, self._monitored)
-        self._parent = state.head.certified_header
+        """Store the newest block, and update the best model and the choice of models that are retained."""
+        self.best = choose_best(self.best, self._parent_header, state.head.certified_header, self._monitored_metric)
+        self._parent_header = state.head.certified_header
 
         self._retention.keep_best(0 if self.best is None else self.best.height)
         self._retention.on_block(state.head.header)
         self._deps.stores.blocks.append(state.head)
 
     def _on_commit(self, state: ChainState) -> None:
-        """Count a new block, and start the next round unless this was the last one."""
-        settled = {decision.update for decision in state.head.body.decisions}
+        """Forget the updates that a new block has settled, report it, and test its model.
+
+        The next round starts unless this block was the last one.
+        """
+        decided_ids = {decision.update for decision in state.head.body.decisions}
         self._open = {
-            update: header
-            for update, header in self._open.items()
-            if update not in settled and is_base_allowed(state.params.sync, header.base_height, state.height)
+            update_id: header
+            for update_id, header in self._open.items()
+            if update_id not in decided_ids and is_base_allowed(state.params.sync, header.base_height, state.height)
         }
         self._forget_old(state)
         if not self._holds_updates or not self.lags:
-            self._engine.drop_updates(settled)  # at once, because the next trainings need the memory
+            self._engine.drop_updates(decided_ids)  # at once, because the next trainings need the memory
 
         self.collector.on_commit(state, self.log.size_bytes, self._trainers.awake)
         if self._has_stalled():
@@ -575,11 +601,11 @@ class SimulationEngine:
     def _test_model(self) -> None:
         """Measure the newest model on the test set. Trainers and validators never get this data."""
         height = self.state.height
-        if 0 < height < min(self._deps.tests_from, self._rounds):
+        if 0 < height < min(self._deps.tests_from, self._rounds):  # the first and the last model are always tested
             return
 
         task = self._engine.task
-        test = self._deps.shards.test
+        test_set = self._deps.shards.test
         vector = self._engine.get_model(self.state.head.header.model)
 
         def record(metrics: dict[str, float]) -> None:
@@ -590,7 +616,7 @@ class SimulationEngine:
                 self._rounds = min(self._rounds, self.state.height)
 
         measure_model = self._states.choose_test(height) or functools.partial(measure, task)
-        self.clock.submit("test", lambda: measure_model(vector, test), TEST_MS, record)
+        self.clock.submit("test", lambda: measure_model(vector, test_set), TEST_MS, record)
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""
@@ -602,14 +628,16 @@ class SimulationEngine:
             rounds_since_best = self.state.height - self.best.child.header.height
             return rounds_since_best >= patience
 
+        # There is no best model although the validators report a loss, so the monitored metric must be missing.
         if self.state.height > patience and self.state.head.header.loss is not None:
             raise UsageError(
-                f"The chain has no {self._monitored.name} that --patience could watch, because too few validators "
-                "report one; use --monitor loss."
+                f"The chain has no {self._monitored_metric.name} that --patience could watch, because too few "
+                "validators report one; use --monitor loss."
             )
         return False
 
     def _explain_stop(self) -> str:
+        """Return a message that says why no further block can be made. Causes at the trainers are checked first."""
         if self.state.closed is None and self._trainers.has_diverged():
             return (
                 f"The chain stopped at height {self.state.height}: every trainer's update became infinite or not a "
@@ -626,34 +654,37 @@ class SimulationEngine:
 def explain_stop(state: ChainState) -> str:
     """Return a message that says why the chain can make no more blocks, and what to do (ROUND-16)."""
     quorum = state.quorum
-    validators = len(state.validators)
+    num_validators = len(state.validators)
 
     if state.closed is not None:
         return (
             f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "
-            f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
+            f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {num_validators} validators; "
             "start the missing validators."
         )
 
     if state.scoring is not None and state.scoring.masked is not None:
         return (
-            f"The chain stopped at height {state.height}: {len(state.scoring.masked.shares)} of {validators} "
+            f"The chain stopped at height {state.height}: {len(state.scoring.masked.shares)} of {num_validators} "
             f"validators helped to unmask the round's sum, but {quorum} must; start the missing validators."
         )
     if state.scoring is not None:
         return (
-            f"The chain stopped at height {state.height}: {len(state.scoring.current.measurements)} of {validators} "
-            f"validators assessed the round's model, but {quorum} must and then continue; start the missing validators."
+            f"The chain stopped at height {state.height}: {len(state.scoring.current.measurements)} of "
+            f"{num_validators} validators assessed the round's model, but {quorum} must and then continue; start the "
+            "missing validators."
         )
 
-    voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
+    voters = {key for pending_update in state.core.pending.values() for key in pending_update.votes} | set(
+        state.core.timeouts
+    )
     if len(voters) >= quorum and state.core.cohort is not None:
         return (
             f"The chain stopped at height {state.height}: secure aggregation needs the updates of "
             f"{state.params.sync.min_updates} trainers, but has {state.round_view.decided_updates}; start others."
         )
     return (
-        f"The chain stopped at height {state.height}: {len(voters)} of {validators} validators voted in the "
+        f"The chain stopped at height {state.height}: {len(voters)} of {num_validators} validators voted in the "
         f"open round, but {quorum} must; start the missing validators or trainers."
     )
 
@@ -661,7 +692,8 @@ def explain_stop(state: ChainState) -> str:
 def can_check_together(params: ChainParams) -> bool:
     """Return whether the chain stays the same if one job checks all updates that arrive in the same millisecond.
 
-    Without a score, such a job takes 1 ms for any number of updates. Other schemes may close between two of them.
+    If updates are not scored one by one, such a job takes 1 ms for any number of updates. The scheme must be ``bsp``,
+    because other schemes may close the round between two of these updates.
     """
     return params.sync.scheme == "bsp" and params.scoring.mode != "alone"
 

@@ -73,10 +73,10 @@ class FaultyEngine(SimulationEngine):
 
         self._running = {Node("trainer", index) for index in range(settings.trainers) if index not in self._joiners}
         self._running |= {Node("validator", index) for index in self._agreed_validators}
-        self._left: set[Node] = set()
+        self._departed_nodes: set[Node] = set()
         self._validators: dict[int, VirtualValidator] = {}
         self._retained_states: dict[int, ChainState] = {}
-        self._is_over = False
+        self._is_past_time_limit = False
 
         super().__init__(settings, deps, scenario)
 
@@ -84,23 +84,25 @@ class FaultyEngine(SimulationEngine):
         self._accomplices = choose_accomplices(
             behaviour.validator_attacks, settings, deps.prepared, behaviour.attacks, self.clock, lambda: self.log.state
         )
-        self._steps = build_step_coding(deps.prepared.genesis)
-        self._heights: dict[int, int] = {}  # of the model that each trainer has
+        self._step_coding = build_step_coding(deps.prepared.genesis)
+        self._trainer_heights: dict[int, int] = {}  # the height of the model that each trainer has, by its number
 
     def _build_join(self, index: int) -> Join | None:
+        """Return a trainer's unsigned request to join, or None if the trainer is in the genesis."""
         admission = self._settings.params.admission.mode
-        if admission == "allowlist" or index not in self._joiners:
+        if admission == "allowlist" or index not in self._joiners:  # the trainer is in the genesis
             return None
 
-        invited = None
+        max_joins = None
         if admission == "invite":
-            invited = self._scenario.run.invited or len(self._joiners)
+            max_joins = self._scenario.run.invited or len(self._joiners)
 
         trainer = self._deps.prepared.trainers[index]
         name = self._deps.prepared.names[trainer.public_key]
-        return build_join(self.state.chain, trainer, name, self._settings.seed, invited)
+        return build_join(self.state.chain, trainer, name, self._settings.seed, max_joins)
 
     def _start_nodes(self) -> None:
+        """Schedule the scenario's events and its time limit, and start the validators of the genesis."""
         actions = ChurnActions(
             start=self._start, leave=self._leave, crash=self._stop, admit=self._admit, remove=self._remove
         )
@@ -109,7 +111,7 @@ class FaultyEngine(SimulationEngine):
 
         for index in range(self._settings.validators):
             if Node("validator", index) in self._running:
-                self._validators[index] = self._build_virtual(index)
+                self._validators[index] = self._build_virtual_validator(index)
 
     def _admit(self, validator: Node) -> None:
         """Let the validators' operators agree that a validator joins."""
@@ -125,56 +127,57 @@ class FaultyEngine(SimulationEngine):
         self._approve_soon()
 
     def _approve_soon(self) -> None:
-        self.clock.call_later(0, self._approve)  # after all events of this moment, which then make one plan
+        self.clock.call_later(0, self._approve)  # wait for all events of this moment, to approve them in one plan
 
     def _approve(self) -> None:
         """Let each running validator approve the plan that gives the chain the agreed members (CHAIN-14)."""
         prepared = self._deps.prepared
-        validators = tuple(sorted(prepared.validators[index].public_key for index in self._agreed_validators))
-        unwanted = {prepared.trainers[index].public_key for index in self._removed_trainers}
+        agreed_keys = tuple(sorted(prepared.validators[index].public_key for index in self._agreed_validators))
+        unwanted_keys = {prepared.trainers[index].public_key for index in self._removed_trainers}
 
         for index, validator in self._validators.items():
             state = validator.follower.state
-            removed = tuple(sorted(unwanted.intersection(state.core.trainers)))
-            configuration = Configuration(validators, state.params, state.configuration.training)
-            names = {key: prepared.names[key] for key in validators if key not in state.validators}
-            plan = Plan(state.chain, state.configured_at, configuration, removed=removed, names=names)
+            keys_to_remove = tuple(sorted(unwanted_keys.intersection(state.core.trainers)))
+            configuration = Configuration(agreed_keys, state.params, state.configuration.training)
+            names = {key: prepared.names[key] for key in agreed_keys if key not in state.validators}
+            plan = Plan(state.chain, state.configured_at, configuration, removed=keys_to_remove, names=names)
 
-            changes_members = bool(removed) or validators != state.validators
+            changes_members = bool(keys_to_remove) or agreed_keys != state.validators
             approval = build_approval(state, prepared.validators[index], plan if changes_members else None)
             if approval is not None:
                 validator.follower.publish(approval)
 
     def _give_up(self) -> None:
-        self._is_over = True
+        self._is_past_time_limit = True
 
     def _is_finished(self) -> bool:
-        if self._is_over:
+        if self._is_past_time_limit:
             raise ChainStoppedError(self._explain_stop())
         self._step_attackers()
         return self._rounds in self.collector.tests
 
     def _explain_stop(self) -> str:
         reason = super()._explain_stop()
-        if reason.endswith("lower the learning rate."):
+        if reason.endswith("lower the learning rate."):  # the training has diverged, which no fault explains
             return reason
         when = f"after {self.clock.now_ms / 1000:g} s of virtual time"
         return f"{reason} ({when}; the scenario shows which nodes were cut off, crashed or silent.)"
 
     def _start(self, node: Node) -> None:
+        """Start or restart a node, unless it runs already. A trainer that had left announces its return."""
         if node in self._running:
             return
         self._running.add(node)
-        if node in self._left:
-            self._left.remove(node)
+        if node in self._departed_nodes:
+            self._departed_nodes.remove(node)
             self._announce_status(node.index, Status.PRESENT)
 
         # The node begins to work when it has downloaded the newest model.
         size_bytes = self._count_download(node)
         now_ms = self.clock.now_ms
-        at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "start", now_ms)
+        downloaded_ms = self.network.receive(node, now_ms, size_bytes, "heads", "start", now_ms)
         begin = self._start_trainer if node.role == "trainer" else self._start_validator
-        self.clock.call_later(at_ms - now_ms, lambda: begin(node))
+        self.clock.call_later(downloaded_ms - now_ms, lambda: begin(node))
 
     def _start_trainer(self, node: Node) -> None:
         self._on_head(node, self.state)
@@ -186,14 +189,14 @@ class FaultyEngine(SimulationEngine):
         """
         if node not in self._running or node.index in self._validators:
             return
-        self._validators[node.index] = self._build_virtual(node.index)
+        self._validators[node.index] = self._build_virtual_validator(node.index)
         for header in list(self._open.values()):
             self._deliver_to(node.index, header)
 
     def _leave(self, node: Node) -> None:
         """Stop a node. Unlike in a crash, a trainer first tells the validators."""
         if node.role == "trainer" and node in self._running:
-            self._left.add(node)
+            self._departed_nodes.add(node)
             self._announce_status(node.index, Status.STOPPED)
         self._stop(node)
 
@@ -206,7 +209,8 @@ class FaultyEngine(SimulationEngine):
         elif node.index in self._validators:
             self._validators.pop(node.index).stop()
 
-    def _build_virtual(self, index: int) -> VirtualValidator:
+    def _build_virtual_validator(self, index: int) -> VirtualValidator:
+        """Return a validator with its own clock and connection to the log, and with its attack if it has one."""
         clocks = self._scenario.clocks
         seed = self._settings.seed
         deps = self._deps
@@ -219,6 +223,7 @@ class FaultyEngine(SimulationEngine):
             scorer = attack.wrap_scorer(scorer, accomplice)
             log = attack.wrap_log(log, accomplice)
 
+        # Both errors of the validator's clock are uniform between minus and plus the scenario's limit.
         drift_ppm = round(clocks.drift * (2 * draw_share(seed, "drift", index) - 1))
         offset_ms = round(clocks.offset * (2 * draw_share(seed, "offset", index) - 1))
         clock = NodeClock(self.clock, lambda: node.step(), drift_ppm, offset_ms)  # noqa: PLW0108 - built below
@@ -229,15 +234,19 @@ class FaultyEngine(SimulationEngine):
         return VirtualValidator(node, follower, clock, self.clock, self._scenario.network.poll)
 
     def _send(self, index: int, header: UpdateHeader, sent_ms: int) -> int:
-        node = Node("trainer", index)
-        update = compute_update_id(header).hex()
-        size_bytes = header.size_bytes + HEADER_BYTES
-        at_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update", update)
+        """Send an update over the simulated network, and return how many milliseconds after ``sent_ms`` it arrives.
 
-        if self.network.is_doubled("update", update):
-            again_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update again", update)
-            self.clock.call_later(max(1, again_ms - self.clock.now_ms), lambda: self._arrive(header))
-        return at_ms - sent_ms
+        If the network duplicates the update, the second arrival is scheduled here.
+        """
+        node = Node("trainer", index)
+        update_id = compute_update_id(header).hex()
+        size_bytes = header.size_bytes + HEADER_BYTES
+        arrival_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update", update_id)
+
+        if self.network.is_doubled("update", update_id):
+            second_arrival_ms = self.network.send(node, sent_ms, size_bytes, "updates", "update again", update_id)
+            self.clock.call_later(max(1, second_arrival_ms - self.clock.now_ms), lambda: self._arrive(header))
+        return arrival_ms - sent_ms
 
     def _deliver(self, header: UpdateHeader) -> None:
         for validator in self._validators:
@@ -265,23 +274,24 @@ class FaultyEngine(SimulationEngine):
         """Send what a trainer's service sends when it stops or starts. The trainer itself may be asleep."""
         identity = self._deps.prepared.trainers[index]
         order = 2 if status is Status.PRESENT else 1  # a start follows a stop in the same millisecond
-        number = 1000 * self.clock.now_ms + order  # above those that the trainer counted
+        number = 1000 * self.clock.now_ms + order  # higher than the numbers of the trainer's own announcements
         record = Presence(self.state.chain, identity.public_key, self.state.height, number, status)
         self._announce(index, sign(record, identity))
 
     def _announce(self, index: int, record: Announcement) -> None:
+        """Send a trainer's announcement to the servers, and from there to every running validator."""
         now_ms = self.clock.now_ms
         size_bytes = len(encode_record(record))
         labels = ("presence", index, record.number) if isinstance(record, Presence) else ("key", index, now_ms)
-        at_ms = self.network.send(Node("trainer", index), now_ms, size_bytes, "updates", *labels)
+        at_servers_ms = self.network.send(Node("trainer", index), now_ms, size_bytes, "updates", *labels)
 
         def deliver() -> None:
             for number, validator in self._validators.items():
                 node = Node("validator", number)
-                received_ms = self.network.receive(node, at_ms, size_bytes, record.sender, *labels)
+                received_ms = self.network.receive(node, at_servers_ms, size_bytes, record.sender, *labels)
                 validator.take_announcement(received_ms, record)
 
-        self.clock.call_later(at_ms - now_ms, deliver)
+        self.clock.call_later(at_servers_ms - now_ms, deliver)
 
     def _on_append(self, offset: int, record: bytes) -> None:
         now_ms = self.clock.now_ms
@@ -310,17 +320,21 @@ class FaultyEngine(SimulationEngine):
             self._trainers.on_head(node.index, state)
 
     def _count_download(self, node: Node) -> int:
-        """Return the bytes with which a node gets the newest model: steps or the whole, as a real one would."""
+        """Return how many bytes a node downloads to get the newest model, and note that a trainer now has this model.
+
+        A validator downloads all vectors of the head. A trainer downloads the steps since its last model, or the whole
+        model if that is smaller, as a real trainer would.
+        """
         head = self.state.head.header
         model_bytes = FLOAT_BYTES * self.state.genesis.model.size
         if node.role == "validator":
             return model_bytes * len(head.vectors)
 
-        last_height = self._heights.get(node.index)
-        self._heights[node.index] = head.height
+        last_height = self._trainer_heights.get(node.index)
+        self._trainer_heights[node.index] = head.height
         if last_height is None:
             return model_bytes
-        return min(model_bytes, (head.height - last_height) * self._steps.size_bytes)
+        return min(model_bytes, (head.height - last_height) * self._step_coding.size_bytes)
 
     def _forget_old(self, state: ChainState) -> None:
         """Evict models, payloads and states that no running validator needs.
@@ -331,9 +345,9 @@ class FaultyEngine(SimulationEngine):
         if not self._validators:
             return
 
-        lowest = min(validator.height for validator in self._validators.values())
+        lowest_height = min(validator.height for validator in self._validators.values())
         for height in sorted(self._retained_states):
-            if height <= lowest:
+            if height <= lowest_height:
                 self._retention.on_commit(self._retained_states.pop(height))
         self.log.forget(min(validator.offset for validator in self._validators.values()))
 
@@ -350,20 +364,20 @@ class Uplink:
         network = self._simulation.network
         clock = self._simulation.clock
         labels = ("record", clock.now_ms, hashlib.sha256(value).hexdigest())
-        answer: Future[None] = Future()
+        acknowledgement: Future[None] = Future()
 
         def arrive() -> None:
             self._append(value)
-            back_ms = network.receive(self._node, clock.now_ms, ACK_BYTES, "answers", *labels)
-            clock.call_later(back_ms - clock.now_ms, functools.partial(answer.set_result, None))
+            acknowledged_ms = network.receive(self._node, clock.now_ms, ACK_BYTES, "answers", *labels)
+            clock.call_later(acknowledged_ms - clock.now_ms, functools.partial(acknowledgement.set_result, None))
 
-        at_ms = network.send(self._node, clock.now_ms, len(value), "log", *labels)
-        clock.call_later(at_ms - clock.now_ms, arrive)
+        arrival_ms = network.send(self._node, clock.now_ms, len(value), "log", *labels)
+        clock.call_later(arrival_ms - clock.now_ms, arrive)
 
         if network.is_doubled(*labels):
-            again_ms = network.send(self._node, clock.now_ms, len(value), "log", "again", *labels)
-            clock.call_later(again_ms - clock.now_ms, functools.partial(self._append, value))
-        return answer
+            second_arrival_ms = network.send(self._node, clock.now_ms, len(value), "log", "again", *labels)
+            clock.call_later(second_arrival_ms - clock.now_ms, functools.partial(self._append, value))
+        return acknowledgement
 
     def _append(self, value: bytes) -> None:
         self._simulation.log.append(value)
@@ -372,14 +386,19 @@ class Uplink:
 def build_join(chain: bytes, trainer: Identity, name: str, seed: int, invited: int | None) -> Join:
     """Return a trainer's unsigned request to join.
 
-    ``invited`` is the number of joins that the invitation allows; None means that no invitation is needed. All joining
-    trainers use the same invitation.
+    Args:
+        chain: The chain id.
+        trainer: The keys of the trainer that wants to join.
+        name: The trainer's name.
+        seed: The run's seed, from which the keys of the operator and of the invitation are derived.
+        invited: The number of joins that the invitation allows, or None if no invitation is needed. All joining
+            trainers use the same invitation.
     """
     if invited is None:
         return Join(chain, trainer.public_key, name, None)
 
     operator = derive_operator(seed)
-    secret = derive_identity(seed, "invitation", 0)
-    unsigned = Invitation(chain, operator.public_key, secret.public_key, invited, _LAST_HEIGHT)
-    message = countersigning_bytes(chain, trainer.public_key, secret.public_key, name)
-    return Join(chain, trainer.public_key, name, sign(unsigned, operator), secret.sign(message))
+    invitation_identity = derive_identity(seed, "invitation", 0)
+    invitation = Invitation(chain, operator.public_key, invitation_identity.public_key, invited, _LAST_HEIGHT)
+    message = countersigning_bytes(chain, trainer.public_key, invitation_identity.public_key, name)
+    return Join(chain, trainer.public_key, name, sign(invitation, operator), invitation_identity.sign(message))

@@ -32,38 +32,49 @@ TRAINING_COPIES = 6
 """A training needs about as much memory as this many copies of the model: for its weights, their gradient, the state of
 the optimizer, and intermediate results."""
 
+_FLOAT32_BYTES = 4
+
 logger = logging.getLogger(__name__)
+
+
+def count_model_bytes(genesis: Genesis) -> int:
+    """Return the size of one model, or of one uncompressed update, in memory."""
+    return _FLOAT32_BYTES * genesis.model.size
 
 
 def count_workers(genesis: Genesis) -> int:
     """Return how many threads can train at once: one per core, or fewer if there is too little memory."""
     cores = available_cores()
-    training_bytes = TRAINING_COPIES * 4 * genesis.model.size
-    affordable = max(1, measure_free_bytes() // training_bytes)
+    training_bytes = TRAINING_COPIES * count_model_bytes(genesis)
+    max_workers_in_memory = max(1, measure_free_bytes() // training_bytes)
 
-    if affordable < cores:
+    if max_workers_in_memory < cores:
         logger.warning(
             "Only %d of %d cores are used, because each training needs about %.1f GB; change that with --workers.",
-            affordable,
+            max_workers_in_memory,
             cores,
             training_bytes / 1e9,
         )
-    return min(affordable, cores)
+    return min(max_workers_in_memory, cores)
 
 
 def has_room(genesis: Genesis, trainers: int) -> bool:
     """Return whether the updates of one round should stay in memory."""
-    return 4 * genesis.model.size * trainers <= HELD_BYTES
+    return count_model_bytes(genesis) * trainers <= HELD_BYTES
 
 
 def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags: bool) -> bool:
-    """Return whether all validators should evaluate the candidate of an update directly after its training.
+    """Return whether all validators should evaluate an update's candidate model directly after its training.
 
-    A large candidate is then neither kept nor decoded again. But the work would be lost if the round did not wait for
-    the update, and a real clock would count it as training.
+    A large candidate then need not be kept in memory or decoded again. But the evaluation would be wasted if the round
+    did not wait for the update, and a real clock would count it as training time.
 
-    Worker processes (``in_processes``) always gain. Updates arrive one by one, so if validators scored them only then,
-    most processes would have nothing to do. A simulated network (``lags``) never gains, because it may lose updates.
+    Args:
+        genesis: The chain's genesis, with the size of the model and the parameters.
+        is_virtual: Whether the run has a virtual clock.
+        in_processes: Whether worker processes compute. They always gain from early evaluation: updates arrive one by
+            one, so most processes would be idle if validators scored each update only on its arrival.
+        lags: Whether the network is simulated. It may lose updates, so nothing is evaluated early.
     """
     if genesis.params.scoring.mode != "alone" or lags:
         return False
@@ -71,7 +82,7 @@ def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags
         return True
 
     is_awaited = is_virtual and genesis.params.sync.scheme == "bsp"
-    return is_awaited and 4 * genesis.model.size >= AHEAD_BYTES
+    return is_awaited and count_model_bytes(genesis) >= AHEAD_BYTES
 
 
 def move_to_disk(stores: Stores) -> Stores:

@@ -90,6 +90,11 @@ class Network:
     def _transmit(
         self, node: Node, direction: str, now_ms: int, size_bytes: int, key: object, labels: tuple[object, ...]
     ) -> int:
+        """Occupy a node's link with a message, and return the time at which the message arrives.
+
+        The message waits until the link is free and the node is not cut off. It then takes size / bandwidth plus a
+        random delay, and never overtakes an earlier message with the same ``key``.
+        """
         channel = self._get_channel(node, direction)
         self.bytes[f"{node.role} {direction}"] += size_bytes
 
@@ -102,20 +107,21 @@ class Network:
         return due_ms
 
     def _draw_delay(self, node: Node, direction: str, latency_ms: int, labels: tuple[object, ...]) -> int:
+        """Return a message's delay in milliseconds: the latency with jitter, plus time for reordering and resending."""
         scenario = self._scenario
         seed = self._seed
-        where = (node.role, node.index, direction, *labels)
+        message_labels = (node.role, node.index, direction, *labels)
 
         delay_ms = latency_ms
         jitter_ppm = self._get_link(node).jitter
         if jitter_ppm:
-            delay_ms += round(latency_ms * jitter_ppm * (2 * draw_share(seed, "jitter", *where) - 1) / PPM)
+            delay_ms += round(latency_ms * jitter_ppm * (2 * draw_share(seed, "jitter", *message_labels) - 1) / PPM)
 
-        if is_drawn(scenario.reordering, seed, "held back", *where):
-            delay_ms += round(scenario.held_back * draw_share(seed, "how long", *where))
+        if is_drawn(scenario.reordering, seed, "held back", *message_labels):
+            delay_ms += round(scenario.held_back * draw_share(seed, "how long", *message_labels))
 
         for attempt in range(_MAX_TRIES):
-            if not is_drawn(scenario.loss, seed, "lost", attempt, *where):
+            if not is_drawn(scenario.loss, seed, "lost", attempt, *message_labels):
                 break
             delay_ms += scenario.retry
         return delay_ms
@@ -128,6 +134,7 @@ class Network:
         return time_ms
 
     def _get_channel(self, node: Node, direction: str) -> _Channel:
+        """Return one direction of a node's link. Its latency and bandwidth are drawn when it is first used."""
         if (node, direction) not in self._channels:
             link = self._get_link(node)
             bandwidth = link.up if direction == "up" else link.down

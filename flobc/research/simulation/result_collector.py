@@ -49,7 +49,7 @@ class ResultCollector:
     def __init__(
         self, prepared: PreparedChain, attacks: Mapping[int, str], observer: Observer, clock: Scheduler
     ) -> None:
-        self._validators = len(prepared.validators)
+        self._num_validators = len(prepared.validators)
         self._observer = observer
         self._clock = clock
         self._numbers = {identity.public_key: number for number, identity in enumerate(prepared.trainers)}
@@ -61,7 +61,7 @@ class ResultCollector:
         self._height = 0
         self._published: dict[bytes, UpdateHeader] = {}
         self._undecided: list[UndecidedUpdate] = []
-        self._reported = 0  # how many of the undecided updates earlier rounds have counted
+        self._num_reported = 0  # how many of the undecided updates earlier rounds have counted
         self.tests: dict[int, TestReport] = {}
 
     def list_undecided(self) -> list[UndecidedUpdate]:
@@ -73,7 +73,7 @@ class ResultCollector:
         self._rounds = rounds
         self._height = state.height
         self._round_start = _Checkpoint(time.monotonic(), clock_ms=0, log_bytes=log_bytes)
-        self._observer.on_start(state, rounds, describe_fault_tolerance(self._validators))
+        self._observer.on_start(state, rounds, describe_fault_tolerance(self._num_validators))
 
     def on_published(self, header: UpdateHeader) -> None:
         """Record an update that waits for a decision."""
@@ -85,7 +85,13 @@ class ResultCollector:
         self._undecided.append(UndecidedUpdate(self._height + 1, trainer, base_height, "abandoned"))
 
     def on_commit(self, state: ChainState, log_bytes: int, awake: int) -> None:
-        """Record a new block; ``log_bytes`` is the size of the whole log."""
+        """Record a new block, and send the report on its round to the observer.
+
+        Args:
+            state: The state whose head is the new block.
+            log_bytes: The size of the whole log.
+            awake: The number of trainers that are in memory.
+        """
         start = self._round_start
         end = _Checkpoint(time.monotonic(), self._clock.now_ms, log_bytes)
         self._totals.add(state.head)
@@ -100,11 +106,11 @@ class ResultCollector:
             duration_ms=end.clock_ms - start.clock_ms,
             virtual_ms=end.clock_ms,
             awake=awake,
-            late=sum(update.is_late for update in self._undecided[self._reported :]),
+            late=sum(update.is_late for update in self._undecided[self._num_reported :]),
         )
 
         self._round_start = end
-        self._reported = len(self._undecided)
+        self._num_reported = len(self._undecided)
         self._height = state.height
         self._observer.on_round(report)
 
@@ -114,6 +120,7 @@ class ResultCollector:
         return self._observer.on_test(report)
 
     def _settle(self, state: ChainState) -> None:
+        """Forget the updates that the newest block has decided, and record those that no later block can decide."""
         for decision in state.head.body.decisions:
             self._published.pop(decision.update, None)
 

@@ -53,15 +53,16 @@ def save_results(directory: Path, result: RunResult) -> None:
 
 
 def _describe_settings(result: RunResult) -> dict[str, Any]:
+    """Return the settings and the genesis's parameters for results.json, without those specific to the machine."""
     settings = settings_to_json(result.prepared.settings)
     for name in ("data_directory", "workers", "device"):  # specific to the machine
         del settings[name]
 
     # JSON has no bytes, so write the keys in hex.
-    first = result.state.genesis.params
-    params = asdict(first)
-    if first.admission.operator:
-        params["admission"]["operator"] = first.admission.operator.hex()
-    params["weights"]["sizes"] = {key.hex(): size for key, size in get_sizes(first).items()}
-    params["scoring"]["known_to_differ"] = [key.hex() for key in first.scoring.known_to_differ]
+    genesis_params = result.state.genesis.params
+    params = asdict(genesis_params)
+    if genesis_params.admission.operator:
+        params["admission"]["operator"] = genesis_params.admission.operator.hex()
+    params["weights"]["sizes"] = {key.hex(): size for key, size in get_sizes(genesis_params).items()}
+    params["scoring"]["known_to_differ"] = [key.hex() for key in genesis_params.scoring.known_to_differ]
     return settings | {"params": params}

@@ -174,14 +174,14 @@ class RunResult:
             DataError: If the run was resumed since, and has deleted this state of the aggregation rule.
         """
         pages = [self.stores.models.get(digest) for digest in self.state.head.header.rule_state]
-        stored = [page for page in pages if page is not None]
-        if len(stored) < len(pages):
+        stored_pages = [page for page in pages if page is not None]
+        if len(stored_pages) < len(pages):
             raise DataError("The state of this result's aggregation rule is gone; use the result of the resumed run.")
 
         params = self.state.params
         core = self.state.core
         return {
-            "aggregator": decode_state(params.aggregation.rule, join_pages(stored)),
+            "aggregator": decode_state(params.aggregation.rule, join_pages(stored_pages)),
             "trust": decode_state(params.trust.policy, core.trust.rule_state),
             "sync": decode_state(params.sync.scheme, core.scheme_state),
             "selection": decode_state(params.sync.selection, core.selection_state),
@@ -211,19 +211,19 @@ class RunResult:
         Rows have the number ``trainer``, ``key``, ``trust_share``, ``mean_weight``, the numbers of ``accepted``,
         ``rejected`` and ``late`` updates, ``examples``, the mean virtual ``training_ms``, ``attack`` and ``site``.
         """
-        late = Counter(update.trainer for update in self.undecided_updates if update.is_late)
-        sites = {site.trainer: site.name for site in self.site_nodes}
+        late_counts = Counter(update.trainer for update in self.undecided_updates if update.is_late)
+        site_names = {site.trainer: site.name for site in self.site_nodes}
         summaries = TrainerTotals(self.blocks).summarize(self.state, self._numbers)
 
         return [
             {
                 "trainer": number,
                 **summary.to_row(),
-                "late": late[number],
+                "late": late_counts[number],
                 "examples": len(self.shards.trainers[number]),
                 "training_ms": round(self.speeds.get_mean_ms(number)),
                 "attack": self.attacks.get(number, ""),
-                "site": sites.get(summary.key, ""),
+                "site": site_names.get(summary.key, ""),
             }
             for number, summary in enumerate(summaries)
         ]
@@ -260,6 +260,7 @@ class RunResult:
         return rows
 
     def _build_update_row(self, block: Block, decision: Decision, trust_shares: Mapping[bytes, float]) -> Row:
+        """Return the row of ``updates`` for one decision. ``trust_shares`` are those after ``block``, by public key."""
         number = self._numbers.get(decision.trainer)
         return {
             "height": block.height,
@@ -357,10 +358,10 @@ class RunResult:
 
         table = self.site_table
         if table is not None:
-            untested = {"examples": 0, **dict.fromkeys(self._last_test.values, math.nan)}
-            for certified in table.rows:
-                tested = rows.get(certified.site, {"site": certified.site, **untested})
-                rows[certified.site] = tested | asdict(certified)
+            missing_results = {"examples": 0, **dict.fromkeys(self._last_test.values, math.nan)}
+            for certified_row in table.rows:
+                test_row = rows.get(certified_row.site, {"site": certified_row.site, **missing_results})
+                rows[certified_row.site] = test_row | asdict(certified_row)
 
         return [rows[site] for site in sorted(rows)]
 
@@ -397,8 +398,8 @@ class RunResult:
         task = self.prepared.task
         is_private = self.state.params.privacy.noise
         get_settings = task.default_settings.at_round if is_private else partial(get_training, self.state)
-        rounds = [get_settings(height) for height in range(self.state.height)]
-        return train_sites_alone(task, self.prepared.initial_model, self.splits, rounds)
+        settings_by_round = [get_settings(height) for height in range(self.state.height)]
+        return train_sites_alone(task, self.prepared.initial_model, self.splits, settings_by_round)
 
     @cached_property
     def masks(self) -> dict[str, npt.NDArray[np.uint8]]:

@@ -66,7 +66,13 @@ from flobc.research.attacks.registry import read_attacks
 from flobc.research.simulation.deviations import list_deviations, validate_rule
 from flobc.research.simulation.engine import ChainStoppedError, EngineDeps, SimulationEngine
 from flobc.research.simulation.faulty_engine import FaultyEngine
-from flobc.research.simulation.memory_budget import LARGE_BYTES, count_workers, has_room, move_to_disk
+from flobc.research.simulation.memory_budget import (
+    LARGE_BYTES,
+    count_model_bytes,
+    count_workers,
+    has_room,
+    move_to_disk,
+)
 from flobc.research.simulation.node_behaviour import choose_behaviour
 from flobc.research.simulation.result_files import save_results
 from flobc.research.simulation.run_result import Callback, Row, RunResult, build_history_row
@@ -81,11 +87,11 @@ KEPT_BYTES = 2**30
 """A run in memory keeps its updates if they need at most about this much. Its models can then be recomputed."""
 MIN_FOR_PROCESSES = 200
 """With fewer trainers per round, a scenario gains less from worker processes than it takes to start them."""
-MAX_TRACKED = 50
+MAX_TRACKED_TRAINERS = 50
 """Trackers get the trust of at most this many trainers."""
 
 
-class Recorder(Observer):
+class RoundRecorder(Observer):
     """Forwards all events to ``observer``, and gives the row of each round to ``callbacks`` and ``trackers``."""
 
     def __init__(
@@ -106,7 +112,7 @@ class Recorder(Observer):
         self._observer.on_update(height, received, decided, expected)
 
     def on_round(self, report: RoundReport) -> None:
-        """Keep the round until its model is tested."""
+        """Keep the round's report, from which ``on_test`` builds the history row, and forward it."""
         self.reports[report.block.height] = report
         self._observer.on_round(report)
 
@@ -128,9 +134,10 @@ class Recorder(Observer):
         return should_stop
 
     def _track(self, row: Row, report: RoundReport) -> None:
+        """Send a round's history row and the trainers' shares of trust to each experiment tracker."""
         # Trackers take only numbers, and get the height as their step.
         values = {name: value for name, value in row.items() if name not in ("height", "closing")}
-        for index, trainer in list(report.trainers.items())[:MAX_TRACKED]:
+        for index, trainer in list(report.trainers.items())[:MAX_TRACKED_TRAINERS]:
             values[f"trust/trainer_{index}"] = trainer.trust_share
 
         for tracker in self._trackers:
@@ -138,7 +145,7 @@ class Recorder(Observer):
 
 
 def is_true(answer: object) -> bool:
-    """Return whether a callback returned True, also as numpy's bool. Other answers are accidents."""
+    """Return whether a callback returned True, also as numpy's bool. Other truthy values do not count."""
     return isinstance(answer, bool | np.bool_) and bool(answer)
 
 
@@ -149,17 +156,19 @@ class RunRequest:
     Attributes:
         settings: The value of every parameter.
         task: The task that the settings are for.
-        is_named: Whether the settings name the task. Then workers can load it, and a resumed run finds it again.
+        is_task_named: Whether the task was given by its name, and not as a Python object. Worker processes and a
+            resumed run can load a named task themselves.
         simulation: The scenario from which the settings come, if there is one.
         root: The run's directory, or None for a run in memory.
         shards: The data, if it is loaded already.
         tests_from: The models before this height are not tested, except the first and the last.
-        is_trial: Whether it is one of many runs. It then takes one core, and keeps no updates in memory.
+        is_trial: Whether the run is one of an experiment's many runs. Such a run uses one core, and keeps no updates
+            in memory.
     """
 
     settings: ResolvedSettings
     task: Task
-    is_named: bool
+    is_task_named: bool
     simulation: SimulationSpec | None
     root: Path | None
     shards: Shards | None = None
@@ -172,7 +181,7 @@ class RunRequest:
         return Scenario() if self.simulation is None else self.simulation.scenario
 
     @property
-    def text(self) -> str | None:
+    def scenario_text(self) -> str | None:
         """The scenario's YAML, or None for a plain run."""
         return None if self.simulation is None else self.simulation.text
 
@@ -181,22 +190,27 @@ def run_chain(
     settings: ResolvedSettings,
     task: Task,
     *,
-    is_named: bool,
+    is_task_named: bool,
     simulation: SimulationSpec | None = None,
     directory: Path | str | None = None,
     callbacks: Callback | Sequence[Callback] = (),
     observer: Observer | None = None,
 ) -> RunResult:
-    """Run a chain to its last round, and log where it differed from its settings.
+    """Run a chain to its last round. Log a warning for each way in which the run deviated from its settings.
 
     Args:
         settings: The value of every parameter.
         task: The task that the settings are for.
-        is_named: Whether the settings name the task. Then workers can load it, and a resumed run finds it again.
+        is_task_named: Whether the task was given by its name, and not as a Python object. Worker processes and a
+            resumed run can load a named task themselves.
         simulation: The scenario from which the settings come, if there is one.
         directory: Where the run is stored or resumed, or None for a run in memory.
-        callbacks: Get the row of each finished round. If one returns True, the run ends.
-        observer: Is also notified of the events within a round.
+        callbacks: Functions that are called after each round with the new row of ``RunResult.history``. If any of
+            them returns True, the run ends.
+        observer: An object that is notified of each update, round and test.
+
+    Returns:
+        The history, the decision on each update, and the trained model.
 
     Raises:
         UsageError: If the settings are invalid, or contradict the run in ``directory``.
@@ -204,13 +218,14 @@ def run_chain(
         ChainStoppedError: If the chain stops before its last round.
     """
     root = None if directory is None else Path(directory)
-    request = RunRequest(settings, task, is_named=is_named, simulation=simulation, root=root)
-    result, stopped = _run(request, observer or Observer(), [callbacks] if callable(callbacks) else callbacks)
-    if stopped:
-        raise ChainStoppedError(stopped)
+    request = RunRequest(settings, task, is_task_named=is_task_named, simulation=simulation, root=root)
+    callback_list = [callbacks] if callable(callbacks) else callbacks
+    result, stop_reason = _run(request, observer or Observer(), callback_list)
+    if stop_reason:
+        raise ChainStoppedError(stop_reason)
 
-    for sentence in result.deviations:
-        logger.warning("%s", sentence)
+    for deviation in result.deviations:
+        logger.warning("%s", deviation)
     if simulation is not None and result.state.params.privacy.noise:
         logger.warning(
             "In a scenario, the noise follows from the seed, so the stated epsilon protects no data. To train a "
@@ -234,17 +249,17 @@ def run_trial(
         simulation: The scenario with its settings.
         task: The task that the settings are for.
         directory: Where the chain is stored, or None to keep it in memory.
-        observer: Is notified of each update, round and test.
+        observer: An object that is notified of each update, round and test.
         shards: The data, if an earlier trial has loaded it.
         tests_from: The models before this height are not tested, except the first and the last.
 
     Returns:
-        The result, and why the chain stopped early, or an empty string.
+        The result, and a message that says why the chain stopped early. The message is empty if it did not.
     """
     request = RunRequest(
         simulation.settings,
         task,
-        is_named=False,
+        is_task_named=False,
         simulation=simulation,
         root=directory,
         shards=shards,
@@ -255,7 +270,11 @@ def run_trial(
 
 
 def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback]) -> tuple[RunResult, str]:
-    """Load the data, open the stores, and run the engine. Return the result, and why the chain stopped early."""
+    """Load the data, open the stores, and run the engine.
+
+    Returns:
+        The result, and a message that says why the chain stopped early. The message is empty if it did not.
+    """
     settings = request.settings
     task = request.task
     root = request.root
@@ -263,49 +282,62 @@ def _run(request: RunRequest, observer: Observer, callbacks: Sequence[Callback])
     prepared, shards, probes = _prepare(request)
     observer.on_data(list_data_notes(settings, task, shards, prepared.genesis))
     sites = list_sites(prepared, shards)
+    keep_updates = not request.is_trial
 
-    workers = 1 if request.is_trial else (settings.workers or count_workers(prepared.genesis))
-    processes = workers if workers > 1 and _needs_processes(request, shards) else 1
+    num_workers = 1 if request.is_trial else (settings.workers or count_workers(prepared.genesis))
+    num_processes = num_workers if num_workers > 1 and _needs_processes(request, shards) else 1
     trackers = [open_tracker(name, root) for name in settings.track]
-    recorder = Recorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
+    recorder = RoundRecorder(observer, callbacks, trackers, has_scenario=request.simulation is not None)
 
     with (
         closing_task(task),
-        open_stores(root, settings, prepared, request.text, sites, keep_updates=not request.is_trial) as stores,
-        tracking(trackers, prepared) as tracked,
-        open_processes(settings, task, processes, is_named=request.is_named) as computing,
+        open_stores(root, settings, prepared, request.scenario_text, sites, keep_updates=keep_updates) as stores,
+        tracking(trackers, prepared) as tracker_facts,
+        open_processes(settings, task, num_processes, is_task_named=request.is_task_named) as worker_task,
     ):
         if root is not None:
-            record_data(root, task, shards.splits)
-            if not request.is_named and request.simulation is None:  # a resumed run must have the same task
-                record_fingerprint(root, prepared, shards)
+            _record_for_resuming(request, root, prepared, shards)
 
         deps = EngineDeps(
-            prepared, shards, stores, recorder, workers=workers, computing=computing, tests_from=request.tests_from
+            prepared,
+            shards,
+            stores,
+            recorder,
+            workers=num_workers,
+            computing=worker_task,
+            tests_from=request.tests_from,
         )
         engine = FaultyEngine(request.simulation, deps) if request.simulation else SimulationEngine(settings, deps)
         build_result = partial(_build_result, request, engine, deps, recorder, probes)
 
-        stopped = ""
+        stop_reason = ""
         try:
             with closing(engine):
                 engine.run(settings.rounds)
         except ChainStoppedError as error:
-            stopped = str(error)
+            stop_reason = str(error)
         finally:  # a scenario cannot be resumed, so even an interrupted one leaves its results
             if root is not None and request.simulation is not None:
                 save_results(root, build_result())
-        if stopped:
-            return build_result(), stopped
+        if stop_reason:
+            return build_result(), stop_reason
 
-        if root is not None and engine.state.height < settings.rounds:  # it ended early, and is finished
+        # If the run was ended early on purpose, store its real number of rounds, so that it counts as finished.
+        if root is not None and engine.state.height < settings.rounds:
             save_settings(root, end_at(fit_training(settings, task), engine.state.height))
-        tracked["head"] = engine.state.head_digest.hex()
+        tracker_facts["head"] = engine.state.head_digest.hex()
 
         result = build_result()
-        if has_capability(task, ProcessTask):  # only now, while the scripts' processes still run
+        if has_capability(task, ProcessTask):  # measure now, because the scripts' processes end with this block
             result = replace(result, script_tests=measure_scripts(result.prepared.task, result.vector, result.test_set))
         return result, ""
+
+
+def _record_for_resuming(request: RunRequest, root: Path, prepared: PreparedChain, shards: Shards) -> None:
+    """Store the facts with which a resumed run can notice that its data or its task object has changed."""
+    record_data(root, request.task, shards.splits)
+    if not request.is_task_named and request.simulation is None:
+        record_fingerprint(root, prepared, shards)
 
 
 def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe]]:
@@ -313,19 +345,20 @@ def _prepare(request: RunRequest) -> tuple[PreparedChain, Shards, Sequence[Probe
     settings = request.settings
     task = request.task
 
-    read_attacks(settings)  # finds mistakes before the data is loaded
+    read_attacks(settings)  # called only for its errors, which should come before the data is loaded
     validate_rule(settings)
     if request.simulation is not None and request.root is not None:
         validate_no_run(request.root)
 
     set_device(settings.device)
     restore_encoding(request.root, task)
-    shards = request.shards or build_shards(settings, task)  # before the model, which some tasks build from examples
-    validation = shards.validators[0] if shards.splits is None else shards.splits.validation
-    probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
+    # The data is loaded before the model, because some tasks build their model from examples.
+    shards = request.shards or build_shards(settings, task)
+    validation_examples = shards.validators[0] if shards.splits is None else shards.splits.validation
+    probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation_examples)
 
     prepared = prepare_run(settings, task, shards, request.root, request.simulation)
-    choose_behaviour(settings, request.scenario, prepared, shards)  # refuses unknown names of nodes and sites
+    choose_behaviour(settings, request.scenario, prepared, shards)  # raises if a node or site name is unknown
     return prepared, shards, probes
 
 
@@ -343,8 +376,9 @@ def validate_no_run(root: Path) -> None:
 
 
 def _build_result(
-    request: RunRequest, engine: SimulationEngine, deps: EngineDeps, recorder: Recorder, probes: Sequence[Probe]
+    request: RunRequest, engine: SimulationEngine, deps: EngineDeps, recorder: RoundRecorder, probes: Sequence[Probe]
 ) -> RunResult:
+    """Collect the blocks, tests and counters of the run so far. A resumed run includes its earlier tests."""
     earlier_tests = {} if request.root is None else load_tests(request.root)
     blocks = [deps.stores.blocks.get(height) for height in range(1, engine.state.height + 1)]
     network_bytes = engine.network.bytes if isinstance(engine, FaultyEngine) else {}
@@ -366,7 +400,7 @@ def _build_result(
         probes=probes,
         best=engine.best,
         site_nodes=list_sites(deps.prepared, deps.shards),
-        scenario=request.text,
+        scenario=request.scenario_text,
         virtual_ms=engine.clock.now_ms,
         network_bytes=dict(sorted(network_bytes.items())),
         undecided_updates=engine.collector.list_undecided(),
@@ -375,11 +409,20 @@ def _build_result(
 
 
 def _needs_processes(request: RunRequest, shards: Shards) -> bool:
-    """Return whether worker processes should call the task, instead of threads."""
+    """Return whether worker processes should call the task, instead of threads.
+
+    This is so for a scenario with many trainers per round that train in batches on the CPU, and for a task that
+    can serve only one thread at a time.
+    """
     task = request.task
-    awake = count_sample(request.settings.params.sync, request.settings.trainers)
-    is_large = request.simulation is not None and request.is_named and awake >= MIN_FOR_PROCESSES
-    if is_large and prefers_many(task, shards.test) and request.settings.device == "cpu":
+    trainers_per_round = count_sample(request.settings.params.sync, request.settings.trainers)
+    is_large_scenario = request.simulation is not None and trainers_per_round >= MIN_FOR_PROCESSES
+    if (
+        is_large_scenario
+        and request.is_task_named
+        and prefers_many(task, shards.test)
+        and request.settings.device == "cpu"
+    ):
         return True
 
     # Worker processes would get a copy of the whole dataset with each call, and its open files cannot be copied.
@@ -388,16 +431,19 @@ def _needs_processes(request: RunRequest, shards: Shards) -> bool:
 
 
 @contextmanager
-def open_processes(settings: ResolvedSettings, task: Task, workers: int, *, is_named: bool) -> Iterator[Task | None]:
+def open_processes(
+    settings: ResolvedSettings, task: Task, workers: int, *, is_task_named: bool
+) -> Iterator[Task | None]:
     """Yield a task that computes in ``workers`` processes, or None if this process computes alone.
 
-    If the task ``is_named`` by the settings, workers load it themselves. Otherwise they get a copy of the object.
+    If ``is_task_named``, the workers load the task by its name in the settings. Otherwise they get a copy of the
+    object. If they cannot get the task, this logs a warning and yields None.
     """
-    computing = None
+    worker_task = None
     if workers > 1:
-        build_task = partial(_build_worker_task, settings, None if is_named else task)
+        build_task = partial(_build_worker_task, settings, None if is_task_named else task)
         try:
-            computing = TaskInProcesses(task, build_task, workers)
+            worker_task = TaskInProcesses(task, build_task, workers)
         except Exception as error:  # copying or loading a user's task may raise anything
             logger.warning(
                 "The task %s computes in one process, because worker processes cannot get it (%s: %s); to use all "
@@ -408,10 +454,10 @@ def open_processes(settings: ResolvedSettings, task: Task, workers: int, *, is_n
             )
 
     try:
-        yield computing
+        yield worker_task
     finally:
-        if computing is not None:
-            computing.close()
+        if worker_task is not None:
+            worker_task.close()
 
 
 def _build_worker_task(settings: ResolvedSettings, task: Task | None) -> Task:
@@ -425,17 +471,23 @@ def _build_worker_task(settings: ResolvedSettings, task: Task | None) -> Task:
 
 @contextmanager
 def tracking(trackers: Sequence[Tracker], prepared: PreparedChain) -> Iterator[dict[str, str]]:
-    """Context manager: tell the trackers about the run, and at its end about the results that the caller enters."""
-    chain = {"chain": get_chain_id(prepared.genesis).hex()}
-    facts = {row["parameter"]: row["value"] for row in describe_settings(prepared.settings)}
+    """Start a run in each experiment tracker, and end it when the ``with`` block is left.
+
+    Yields:
+        The facts that the trackers get at the end. They contain the chain id, and the caller may add more.
+    """
+    chain_facts = {"chain": get_chain_id(prepared.genesis).hex()}
+    parameter_values = {row["parameter"]: row["value"] for row in describe_settings(prepared.settings)}
     for tracker in trackers:
-        tracker.start(prepared.task.name, facts | dataclasses.asdict(prepared.settings.training) | chain)
+        tracker.start(
+            prepared.task.name, parameter_values | dataclasses.asdict(prepared.settings.training) | chain_facts
+        )
 
     try:
-        yield chain
+        yield chain_facts
     finally:
         for tracker in trackers:
-            tracker.end(chain)
+            tracker.end(chain_facts)
 
 
 def prepare_run(
@@ -456,28 +508,34 @@ def prepare_run(
         UsageError: If anything else differs from the run in ``root``.
     """
     assign_all_nodes(task)
-    first = load_genesis(root) if root is not None and is_run_directory(root) else None
+    stored_genesis = load_genesis(root) if root is not None and is_run_directory(root) else None
 
     if simulation:
         prepared = prepare_simulation(simulation, task, shards)
     else:
         trainers, validators = derive_identities(settings)
-        if first is not None:
-            trainers = order_by_site(trainers, shards, first.names)
+        if stored_genesis is not None:
+            trainers = order_by_site(trainers, shards, stored_genesis.names)
         prepared = prepare_chain(settings, task, (trainers, validators), shards)
 
-    if root is not None and first is not None:
+    if root is not None and stored_genesis is not None:
         params = prepared.genesis.params
-        if settings.sizes == SHARD_SIZES:  # other sizes mean other data, which validate_same_task judges
-            params = set_sizes(params, get_sizes(first.params))
+        # If the shards' sizes have changed, so has the data. That is left to validate_same_task below.
+        if settings.sizes == SHARD_SIZES:
+            params = set_sizes(params, get_sizes(stored_genesis.params))
         genesis = dataclasses.replace(
-            prepared.genesis, params=params, training=first.training, metric=first.metric, names=first.names
+            prepared.genesis,
+            params=params,
+            training=stored_genesis.training,
+            metric=stored_genesis.metric,
+            names=stored_genesis.names,
         )
-        prepared = dataclasses.replace(prepared, genesis=genesis, names={**prepared.names, **first.names})
+        prepared = dataclasses.replace(prepared, genesis=genesis, names={**prepared.names, **stored_genesis.names})
         validate_same_run(root, prepared)
         validate_same_task(root, prepared, shards)
-    get_monitored(prepared.genesis, settings.monitor)  # refuses before anything is written
+    get_monitored(prepared.genesis, settings.monitor)  # raises for an unknown metric, before anything is written
 
+    # If memory is scarce, the first model is kept in a file.
     if has_room(prepared.genesis, settings.trainers) and prepared.initial_model.nbytes <= LARGE_BYTES:
         return prepared
     return dataclasses.replace(prepared, initial_model=move_to_file(prepared.initial_model))
@@ -528,23 +586,23 @@ def open_stores(
         UsageError: If the directory holds a run with another genesis, or is in use.
     """
     has_noise = prepared.genesis.params.privacy.noise > 0 or settings.task_noise == "secret"
-    is_secret = has_noise and scenario is None  # a scenario's noise follows from its seed
+    needs_noise_key = has_noise and scenario is None  # a scenario's noise follows from its seed
 
     if root is None:
-        updates_bytes = 4 * prepared.genesis.model.size * settings.trainers * settings.rounds
+        updates_bytes = count_model_bytes(prepared.genesis) * settings.trainers * settings.rounds
         keep_payloads = keep_updates and updates_bytes <= KEPT_BYTES
-        noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
+        noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if needs_noise_key else None
         stores = build_memory_stores(prepared.genesis, keep_payloads=keep_payloads)
         stores = dataclasses.replace(stores, noise_key=noise_key)
         yield stores if has_room(prepared.genesis, settings.trainers) else move_to_disk(stores)
         return
 
-    settings = fit_training(settings, prepared.task)  # so that a resumed run shows and compares the rate in force
+    settings = fit_training(settings, prepared.task)  # store the learning rate that is really used
     root.mkdir(parents=True, exist_ok=True)
     with lock_directory(root):
         if scenario is not None or not is_run_directory(root):
             validate_room(root)
-            save_sites(root, sites)  # first, because an explorer reads them as soon as the run exists
+            save_sites(root, sites)  # before the run exists, because an explorer then reads the sites at once
             create_run_directory(root, settings, prepared.genesis)
         else:
             validate_same_run(root, prepared)
@@ -558,6 +616,6 @@ def open_stores(
 
         with open_file_stores(root, prepared.genesis) as stores:
             if scenario is None:
-                yield dataclasses.replace(stores, noise_key=open_noise_key(root) if is_secret else None)
+                yield dataclasses.replace(stores, noise_key=open_noise_key(root) if needs_noise_key else None)
             else:  # simulations are not resumed, so payloads need not survive a power failure
                 yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", flush=False))

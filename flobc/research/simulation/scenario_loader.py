@@ -49,6 +49,7 @@ def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: Sourc
 
 
 def _check_run(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    """Check that the admission mode fits the invitation, the join events and the largest number of trainers."""
     admission = settings.params.admission.mode
     sentence = f"has no effect while run.admission is {admission}; leave it out, or use invite."
     source.require(scenario.run.invited is None or admission == "invite", "run.invited", sentence)
@@ -58,26 +59,31 @@ def _check_run(scenario: Scenario, settings: ResolvedSettings, source: SourceFil
         sentence = f"is {admission}, but churn.events has no event of the kind join; add one."
         source.require(joiners, "run.admission", sentence)
 
-        members = settings.trainers - len(joiners)
-        sentence = f"is less than the {show_count(members, 'trainer')} of the genesis; raise it."
-        source.require(members <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
+        num_first_trainers = settings.trainers - len(joiners)
+        sentence = f"is less than the {show_count(num_first_trainers, 'trainer')} of the genesis; raise it."
+        source.require(num_first_trainers <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
 
 
 def _check_stragglers(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    """Check that each group of stragglers selects some trainers, and that all groups together are not too many."""
     groups = scenario.speeds.stragglers
-    trainers = show_count(settings.trainers, "trainer")
+    trainers_text = show_count(settings.trainers, "trainer")
     for index, group in enumerate(groups):
         path = f"speeds.stragglers.{index}"
         source.require((group.share is None) == bool(group.trainers), path, "needs either the key share or trainers.")
         has_effect = not group.share or group.count_trainers(settings.trainers)
-        source.require(has_effect, f"{path}.share", f"rounds to none of {trainers}; raise it.")
+        source.require(has_effect, f"{path}.share", f"rounds to none of {trainers_text}; raise it.")
 
-    total = sum(group.share or 0 for group in groups)
-    sentence = f"have shares that add up to {total / PPM:.0%}; lower them to 100% or less."
-    source.require(total <= PPM, "speeds.stragglers", sentence)
+    total_share_ppm = sum(group.share or 0 for group in groups)
+    sentence = f"have shares that add up to {total_share_ppm / PPM:.0%}; lower them to 100% or less."
+    source.require(total_share_ppm <= PPM, "speeds.stragglers", sentence)
 
-    count = sum(group.count_trainers(settings.trainers) for group in groups)
-    source.require(count <= settings.trainers, "speeds.stragglers", f"are {count} of only {trainers}; give fewer.")
+    num_stragglers = sum(group.count_trainers(settings.trainers) for group in groups)
+    source.require(
+        num_stragglers <= settings.trainers,
+        "speeds.stragglers",
+        f"are {num_stragglers} of only {trainers_text}; give fewer.",
+    )
 
 
 def _check_attacks(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
@@ -93,7 +99,7 @@ def _check_attacks(scenario: Scenario, settings: ResolvedSettings, source: Sourc
 
 
 def _check_nodes(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
-    """Check that the nodes named in events, rates and partitions exist."""
+    """Check that the nodes named in events, rates and partitions exist, and that partitions end after they begin."""
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     groups: dict[str, tuple[Any, ...]] = {
         "churn.events": scenario.churn.events,
@@ -106,9 +112,9 @@ def _check_nodes(scenario: Scenario, settings: ResolvedSettings, source: SourceF
             path = f"{name}.{index}"
             source.require(part.trainers or part.validators, path, "names no node; add the key trainers or validators.")
             for role, count in counts.items():
-                maximum = max(getattr(part, role).numbers, default=0)
-                sentence = f"names number {maximum}, but there are {count} {role}, numbered 0 to {count - 1}."
-                source.require(maximum < count, f"{path}.{role}", sentence)
+                highest_number = max(getattr(part, role).numbers, default=0)
+                sentence = f"names number {highest_number}, but there are {count} {role}, numbered 0 to {count - 1}."
+                source.require(highest_number < count, f"{path}.{role}", sentence)
 
     for index, partition in enumerate(scenario.partitions):
         is_later = partition.to > partition.from_
@@ -117,8 +123,10 @@ def _check_nodes(scenario: Scenario, settings: ResolvedSettings, source: SourceF
 
 def _check_events(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     """Check that each node's events are possible in this order. For example, only a stopped node can return."""
-    members = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
-    source.require(members, "churn.events", "lets all validators join later; at least one must be in the genesis.")
+    member_validators = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
+    source.require(
+        member_validators, "churn.events", "lets all validators join later; at least one must be in the genesis."
+    )
 
     last_events: dict[Node, EventScenario] = {}
     for index, event in sorted(enumerate(scenario.churn.events), key=lambda item: item[1].at):
@@ -129,11 +137,11 @@ def _check_events(scenario: Scenario, settings: ResolvedSettings, source: Source
         nodes = list_nodes(event, settings, "event", index)
         validators = {node.index for node in nodes if node.role == "validator"}
         if event.what == "remove":  # this neither starts nor stops a node
-            members -= validators
-            source.require(members, f"{path}.what", "would leave the chain without validators; remove fewer.")
+            member_validators -= validators
+            source.require(member_validators, f"{path}.what", "would leave the chain without validators; remove fewer.")
             continue
         if event.what == "join":
-            members |= validators
+            member_validators |= validators
 
         for node in nodes:
             _check_next_event(source, f"{path}.what", node, event, last_events.get(node))
@@ -145,10 +153,10 @@ def _check_next_event(
 ) -> None:
     """Check that an event can follow the ``last`` one that started or stopped this node."""
     starts = event.what in _STARTING_EVENTS
-    if last is None:
+    if last is None:  # a node runs from the beginning, unless its first event is to join
         is_running = event.what != "join"
         is_possible = is_running != starts
-    else:  # a node that joins must not have run before
+    else:  # a node can join only in its first event, and cannot have two events at the same time
         is_running = last.what in _STARTING_EVENTS
         is_possible = is_running != starts and event.what != "join" and event.at != last.at
 
@@ -269,21 +277,21 @@ def check_simulation(
     scenario = read_model(Scenario, source, root)
     changes = changes or {}
     defaults = {"data_dir": data_directory} if data_directory else {}
-    given = {**defaults, **scenario.given, **changes}
+    chosen_values = {**defaults, **scenario.given, **changes}
 
     try:
-        settings, task = resolve(given, task, purpose="simulation")
+        settings, task = resolve(chosen_values, task, purpose="simulation")
     except ParameterError as error:
-        name = error.parameter.partition(".")[0]
-        if name in changes:  # the mistake is not in the file
+        parameter_name = error.parameter.partition(".")[0]
+        if parameter_name in changes:  # the mistake is not in the file
             raise
-        key = find_key(name) or f"run.{name}"
+        key = find_key(parameter_name) or f"run.{parameter_name}"
         raise source.build_error(key, f"cannot be applied: {error}") from error
 
     if "attack" in changes:
         sentence = "would be replaced by --attack; give the trainers' attacks in one place."
         source.require(not scenario.attacks.trainers, "attacks.trainers", sentence)
-        read_attacks(settings)
+        read_attacks(settings)  # raises here, so that a mistake in --attack is not blamed on the file
     check_scenario(scenario, settings, source)
     return SimulationSpec(scenario, settings, task)
 
@@ -303,9 +311,9 @@ def prepare_simulation(simulation: SimulationSpec, task: Task, shards: Shards | 
     assign_all_nodes(task)
     names = name_members(trainers, validators, shards)
     agreements = find_agreements(settings, task, trainers, shards)
-    genesis, initial = build_genesis(settings, task, first_trainers, first_validators, agreements, names)
+    genesis, initial_model = build_genesis(settings, task, first_trainers, first_validators, agreements, names)
     if genesis.params.privacy.noise:
         genesis = dataclasses.replace(genesis, salt=SEEDED_NOISE_SALT)
 
-    fitted = fit_to_model(settings, task, genesis.model)
-    return PreparedChain(task, fitted, genesis, initial, trainers, validators, names)
+    fitted_settings = fit_to_model(settings, task, genesis.model)
+    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names)

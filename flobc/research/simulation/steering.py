@@ -26,7 +26,7 @@ def get_training(state: ChainState, height: int) -> TrainSettings:
 
 
 def build_training_plan(state: ChainState, wanted: TrainSettings) -> Plan | None:
-    """Return the plan that puts these settings in force, or None if they are."""
+    """Return the plan that changes the chain's training settings to ``wanted``, or None if it has them already."""
     if decode_train_settings(state.configuration.training) == wanted:
         return None
 
@@ -35,26 +35,29 @@ def build_training_plan(state: ChainState, wanted: TrainSettings) -> Plan | None
 
 
 def build_approval(state: ChainState, validator: Identity, plan: Plan | None) -> bytes | None:
-    """Return the record with which a validator approves ``plan`` or no plan; None if it would have no effect."""
+    """Return the signed record with which a validator approves ``plan``, or withdraws its approval if that is None.
+
+    Return None if the record would have no effect: the validator is no member, or its last approval says the same.
+    """
     if validator.public_key not in state.validators:
         return None
 
-    last = state.core.approvals.get(validator.public_key, ApprovalEntry(0, None))
+    last_approval = state.core.approvals.get(validator.public_key, ApprovalEntry(0, None))
     plan_digest = None if plan is None else compute_digest(plan)
-    if last.plan == plan_digest:
+    if last_approval.plan == plan_digest:
         return None
 
-    approval = Approve(state.chain, validator.public_key, last.number + 1, plan)
+    approval = Approve(state.chain, validator.public_key, last_approval.number + 1, plan)
     return encode_record(sign(approval, validator))
 
 
 def describe_steering(state: ChainState, wanted: TrainSettings, rounds: int) -> list[str]:
     """Return sentences on how the training of a resumed run changes, and on rounds after the end of its schedule."""
-    before = list_train_settings(decode_train_settings(state.configuration.training))
+    current_values = list_train_settings(decode_train_settings(state.configuration.training))
     changes = [
         f"{PARAMETERS[name].flag} {PARAMETERS[name].show(value)}"
         for name, value in list_train_settings(wanted).items()
-        if value not in (None, before[name])
+        if value not in (None, current_values[name])
     ]
 
     sentences = []

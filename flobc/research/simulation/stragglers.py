@@ -51,14 +51,14 @@ class Speeds:
 
 def _choose_stragglers(scenario: SpeedsScenario, trainers: int, seed: int, sites: Sequence[str]) -> dict[int, float]:
     """Return the slowdown factor of each straggler, by its number."""
-    ranked = sorted(range(trainers), key=lambda number: (derive_bits(seed, "straggler", number), number))
+    shuffled_numbers = sorted(range(trainers), key=lambda number: (derive_bits(seed, "straggler", number), number))
 
     # Groups that name their trainers come first, so that a random share takes only the others.
     factors: dict[int, float] = {}
     for group in sorted(scenario.stragglers, key=lambda group: not group.trainers):
-        free = [index for index in ranked if index not in factors]
-        named = [find_node(name, trainers, "trainer", sites) for name in group.trainers]
-        for index in named or free[: group.count_trainers(trainers)]:
+        unassigned_numbers = [index for index in shuffled_numbers if index not in factors]
+        named_numbers = [find_node(name, trainers, "trainer", sites) for name in group.trainers]
+        for index in named_numbers or unassigned_numbers[: group.count_trainers(trainers)]:
             if index in factors:
                 raise UsageError(f"speeds.stragglers names trainer {index} twice, but it has one speed; name it once.")
             factors[index] = group.factor

@@ -29,7 +29,7 @@ from flobc.preparation.genesis_builder import PreparedChain
 
 logger = logging.getLogger(__name__)
 
-_FILE = "task.json"
+_FINGERPRINT_FILE = "task.json"
 _TOLERANCE = 1e-6
 """The relative difference that counts as equal: a few roundings of float32."""
 
@@ -37,14 +37,17 @@ Fingerprint = dict[str, float]
 
 
 def record_fingerprint(root: Path, prepared: PreparedChain, shards: Shards) -> None:
-    """Store the fingerprint in a run without blocks. A task with an encoding has digests of its data instead."""
-    if has_capability(prepared.task, ProcessTask):  # a trial would use up steps of its first trainer
+    """Store the task's fingerprint in the directory of a run that has no blocks yet.
+
+    Nothing is stored for a script, or for a task with a stored encoding, which has digests of its data instead.
+    """
+    if has_capability(prepared.task, ProcessTask):  # a trial training would use up steps of the first trainer's script
         return
     if load_height(root) or has_capability(prepared.task, ExplainedTask):
         return
 
-    stored = {"machine": _describe_machine(prepared), "fingerprint": _compute(prepared, shards)}
-    write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
+    file_content = {"machine": _describe_machine(prepared), "fingerprint": _compute_fingerprint(prepared, shards)}
+    write_atomically(root / _FINGERPRINT_FILE, [json.dumps(file_content, indent=1).encode(), b"\n"])
 
 
 def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> None:
@@ -54,45 +57,53 @@ def validate_same_task(root: Path, prepared: PreparedChain, shards: Shards) -> N
         UsageError: If the task repeatably computes something else on the same machine.
         DataError: If the stored fingerprint is damaged.
     """
-    stored = load_json(root / _FILE, _read, "restore it, or delete it")
-    if stored is None or not load_height(root):
+    file_content = load_json(root / _FINGERPRINT_FILE, _parse_fingerprint_file, "restore it, or delete it")
+    if file_content is None or not load_height(root):
         return
-    machine, before = stored
-    now = _compute(prepared, shards)
+    old_machine, old_fingerprint = file_content
+    new_fingerprint = _compute_fingerprint(prepared, shards)
 
-    unmatched = sorted(before.keys() ^ now.keys())
-    if unmatched:
+    unmatched_names = sorted(old_fingerprint.keys() ^ new_fingerprint.keys())
+    if unmatched_names:
         logger.warning(
             "The task %s has changed since the run in %s began: %s was measured only then or only now. Earlier rounds "
             "keep their metrics, and blocks their metric; for new ones, choose another directory.",
             prepared.task.name,
             root,
-            unmatched[0],
+            unmatched_names[0],
         )
 
-    name = _find_difference(before, now)
+    name = _find_difference(old_fingerprint, new_fingerprint)
     if name is None:
         return
 
-    found = (
+    difference_text = (
         f"The task {prepared.task.name} differs from the one with which the run in {root} began: {name} is "
-        f"{now[name]:.7g}, but was {before[name]:.7g}"
+        f"{new_fingerprint[name]:.7g}, but was {old_fingerprint[name]:.7g}"
     )
-    if machine != _describe_machine(prepared):
-        logger.warning("%s. The run continues, because another machine or other packages may be the cause.", found)
-    elif _find_difference({name: now[name]}, _compute(prepared, shards)):
-        logger.warning("%s. The run continues, because the task's results vary from call to call.", found)
+    # Refuse only if neither the machine nor chance explains the difference. A second computation shows chance.
+    if old_machine != _describe_machine(prepared):
+        logger.warning(
+            "%s. The run continues, because another machine or other packages may be the cause.", difference_text
+        )
+    elif _find_difference({name: new_fingerprint[name]}, _compute_fingerprint(prepared, shards)):
+        logger.warning("%s. The run continues, because the task's results vary from call to call.", difference_text)
     else:
         raise UsageError(
-            f"{found}; undo the edit of its model, loss, metrics, loop or data, or choose another directory."
+            f"{difference_text}; undo the edit of its model, loss, metrics, loop or data, or choose another directory."
         )
 
 
-def _compute(prepared: PreparedChain, shards: Shards) -> Fingerprint:
+def _compute_fingerprint(prepared: PreparedChain, shards: Shards) -> Fingerprint:
+    """Return the task's fingerprint: numbers from evaluating, testing and briefly training the first model.
+
+    The keys are phrases, because messages quote them.
+    """
     task = prepared.task
     model = prepared.initial_model
 
-    if prepared.genesis.params.privacy.noise:  # nothing is computed from training examples without noise
+    # With differential privacy, the stored numbers must not depend on training examples, because they have no noise.
+    if prepared.genesis.params.privacy.noise:
         shard = shards.validators[0]
         settings = task.default_settings
     else:
@@ -100,14 +111,14 @@ def _compute(prepared: PreparedChain, shards: Shards) -> Fingerprint:
         settings = decode_train_settings(prepared.genesis.training)
 
     with limited_threads(), np.errstate(all="ignore"):
-        change = train_briefly(task, model, shard, replace(settings, round=1), seed=0)
-        tested = measure(task, model, shards.test) if len(shards.test) else {}
+        trial_update = train_briefly(task, model, shard, replace(settings, round=1), seed=0)
+        test_metrics = measure(task, model, shards.test) if len(shards.test) else {}
         return {
             "the number of examples in the first shard": len(shard),
             "the first model's loss": float(task.evaluate(model, shards.validators[0]).loss),
-            "the norm of a trial update": float(np.linalg.norm(change)),
+            "the norm of a trial update": float(np.linalg.norm(trial_update)),
             "the model's own learning rate": task.model_info().learning_rate or 0.0,
-            **{f"the first model's {name} on the test set": float(value) for name, value in tested.items()},
+            **{f"the first model's {name} on the test set": float(value) for name, value in test_metrics.items()},
         }
 
 
@@ -123,5 +134,5 @@ def _describe_machine(prepared: PreparedChain) -> str:
     return f"{describe_machine()}; device {prepared.settings.device}"
 
 
-def _read(stored: Any) -> tuple[str, Fingerprint]:
+def _parse_fingerprint_file(stored: Any) -> tuple[str, Fingerprint]:
     return stored["machine"], {name: float(value) for name, value in dict(stored["fingerprint"]).items()}

@@ -36,7 +36,7 @@ MAX_PASS_FLOATS = 1 << 20
 
 With more values, a step would not fit into the processor's cache.
 """
-MAX_PASS = 256
+MAX_PASS_MODELS = 256
 FIRST_ENTROPY = bytes(8)
 """What a simulated node draws at its first start. A later start draws its count, or the time, in as many bytes."""
 
@@ -52,13 +52,14 @@ class _PendingTraining:
 
 @dataclass
 class _Queue:
-    """The trainings of a group that have not begun. ``planned_ms``: when the group is examined next."""
+    """The trainings of a group that have not begun. ``planned_ms``: when the group is examined next, or -1."""
 
     waiting: list[_PendingTraining] = field(default_factory=list)
     planned_ms: int = -1
 
 
 _Group = tuple[bytes, TrainSettings]
+"""What trainings must share to be computed together: the digest of their base model, and their settings."""
 
 
 class TrainingPool:
@@ -75,9 +76,9 @@ class TrainingPool:
         self._clock = clock
         self._groups: dict[_Group, _Queue] = {}
 
-        size = max(1, engine.genesis.model.size)
-        self._pass_size = min(MAX_PASS, max(2, MAX_PASS_FLOATS // size))
-        self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // size)
+        model_size = max(1, engine.genesis.model.size)
+        self._pass_size = min(MAX_PASS_MODELS, max(2, MAX_PASS_FLOATS // model_size))
+        self._block_size = max(self._pass_size, MAX_BLOCK_FLOATS // model_size)
 
     def add(
         self,
@@ -87,17 +88,26 @@ class TrainingPool:
         done: Callable[[R | None], None],
         is_wanted: Callable[[], bool],
     ) -> None:
-        """Add a training. After ``duration_ms``, call ``done`` with its result, if ``is_wanted`` still returns True."""
+        """Schedule a training.
+
+        Args:
+            training: The base model, the examples and the settings.
+            duration_ms: The virtual time after which the result is delivered.
+            finish: A function that turns the trained model into the result, on the worker that trained it.
+            done: The callback that receives the result.
+            is_wanted: A function that returns False once the trainer has stopped. ``done`` is then not called.
+        """
         if not self._is_virtual:
             self._submit([_PendingTraining(training, self._clock.now_ms, finish, done, is_wanted)])
             return
 
         group = (training.model, training.settings)
-        item = _PendingTraining(training, self._clock.now_ms + duration_ms, finish, done, is_wanted)
+        pending_training = _PendingTraining(training, self._clock.now_ms + duration_ms, finish, done, is_wanted)
         queue = self._groups.setdefault(group, _Queue())
-        queue.waiting.append(item)
-        if queue.planned_ms < 0 or item.due_ms < queue.planned_ms:
-            self._plan(group, item.due_ms)
+        queue.waiting.append(pending_training)
+        is_planned = queue.planned_ms >= 0
+        if not is_planned or pending_training.due_ms < queue.planned_ms:
+            self._plan(group, pending_training.due_ms)
 
     def _plan(self, group: _Group, due_ms: int) -> None:
         now_ms = self._clock.now_ms
@@ -105,47 +115,52 @@ class TrainingPool:
         self._clock.call_later(max(0, due_ms - now_ms), lambda: self._begin(group))
 
     def _begin(self, group: _Group) -> None:
-        """Compute the trainings of a group that are due. They are computed in blocks to limit memory."""
+        """If a group's earliest training is due, compute it together with the next ones, and plan the rest.
+
+        At most one block of ``_block_size`` trainings is computed, to limit memory. The block is divided into passes,
+        each of which is one job for a worker.
+        """
         queue = self._groups.get(group)
         now_ms = self._clock.now_ms
-        if queue is None or queue.planned_ms != now_ms:
+        if queue is None or queue.planned_ms != now_ms:  # this call was superseded by one for another time
             return
 
-        waiting = [item for item in queue.waiting if item.is_wanted()]
+        wanted_trainings = [pending for pending in queue.waiting if pending.is_wanted()]
         # The sort is stable, so trainings that are due at the same time keep their order.
-        waiting.sort(key=lambda item: item.due_ms)
+        wanted_trainings.sort(key=lambda pending: pending.due_ms)
         block: list[_PendingTraining] = []
-        if waiting and waiting[0].due_ms <= now_ms:
-            block = waiting[: self._block_size]
-            waiting = waiting[self._block_size :]
+        if wanted_trainings and wanted_trainings[0].due_ms <= now_ms:
+            block = wanted_trainings[: self._block_size]
+            wanted_trainings = wanted_trainings[self._block_size :]
 
-        queue.waiting = waiting
-        if waiting:
-            self._plan(group, waiting[0].due_ms)
+        queue.waiting = wanted_trainings
+        if wanted_trainings:
+            self._plan(group, wanted_trainings[0].due_ms)
         else:
             del self._groups[group]
 
         # Group similar shards, because in one pass all models take as many steps as the longest.
-        block.sort(key=lambda item: len(item.training.shard))
+        block.sort(key=lambda pending: len(pending.training.shard))
         is_batched = bool(block) and prefers_many(self._engine.task, block[0].training.shard)
         pass_size = self._pass_size if is_batched else 1
         for start in range(0, len(block), pass_size):
             self._submit(block[start : start + pass_size])
 
-    def _submit(self, items: list[_PendingTraining]) -> None:
-        trainings = [item.training for item in items]
-        finishes = [item.finish for item in items]
-        first_ms = min(item.due_ms for item in items)
+    def _submit(self, pending_trainings: list[_PendingTraining]) -> None:
+        """Compute trainings in one job, and deliver each result at the time at which it is due."""
+        trainings = [pending.training for pending in pending_trainings]
+        finishes = [pending.finish for pending in pending_trainings]
+        first_due_ms = min(pending.due_ms for pending in pending_trainings)
 
         def schedule_deliveries(results: list[Any]) -> None:
-            for item, result in zip(items, results, strict=True):
-                delay_ms = item.due_ms - self._clock.now_ms
-                self._clock.call_later(max(0, delay_ms), functools.partial(_deliver, item, result))
+            for pending, result in zip(pending_trainings, results, strict=True):
+                delay_ms = pending.due_ms - self._clock.now_ms
+                self._clock.call_later(max(0, delay_ms), functools.partial(_deliver, pending, result))
 
         self._clock.submit(
             "train",
             lambda: train_batch(self._engine, trainings, finishes),
-            first_ms - self._clock.now_ms,
+            first_due_ms - self._clock.now_ms,
             schedule_deliveries,
         )
 
@@ -159,7 +174,7 @@ def _deliver(item: _PendingTraining, result: Any) -> None:
 class Trainers:
     """All trainers. Only awake trainers have a node. For every trainer, the last header that it signed is kept.
 
-    Each of the functions below gets a trainer's number first.
+    The first argument of each callback, from ``publish`` on, is a trainer's number.
 
     Attributes:
         context: What all trainers' nodes share.
@@ -169,10 +184,10 @@ class Trainers:
         clock: The simulation's clock.
         speeds: The virtual duration of each training.
         pool: Computes the trainings.
-        publish: Gets a signed payload, and for how many milliseconds its trainer has held it back.
-        on_abandoned: Gets the base height of a training that took too long.
-        ask_to_join: Gets an encoded request to join.
-        announce: Gets an announcement.
+        publish: Called with a signed payload, and the milliseconds for which its trainer has held it back.
+        on_abandoned: Called with the base height of a training that took too long.
+        ask_to_join: Called with an encoded request to join.
+        announce: Called with an announcement.
         build_join: Returns the trainer's request to join, or None if it is in the genesis.
         open_residuals: Returns the store of the trainer's residuals.
     """
@@ -206,8 +221,8 @@ class Trainers:
         """Deliver a newer head to a trainer, and wake it if it sleeps."""
         trainer = self._awake.get(index)
         if trainer is None:
-            signed = [self._signed[index]] if index in self._signed else []
-            trainer = _AwakeTrainer(self, index, state, signed)
+            signed_headers = [self._signed[index]] if index in self._signed else []
+            trainer = _AwakeTrainer(self, index, state, signed_headers)
             self._awake[index] = trainer
         elif trainer.state.height < state.height:
             trainer.state = state
@@ -278,7 +293,8 @@ class _AwakeTrainer(Follower):
             residuals=trainers.open_residuals(index),
         )
 
-        # A trainer that crashed has a new masking key, but a resumed run must repeat its round with the old one.
+        # The masking key follows from the entropy. A trainer needs a new key after a crash, but a resumed run must
+        # repeat its round with the old key. So the entropy is the number of earlier starts in this process.
         entropy = trainers.starts[index].to_bytes(8)
         trainers.starts[index] += 1
         environment = Environment(self, self.clock, trainers.speeds.durations, entropy)
@@ -315,6 +331,7 @@ class _AwakeTrainer(Follower):
 
         duration_ms = self._trainers.speeds.draw_training_ms(self._index, training.seed)
         if self._index in self._trainers.adversary.omniscient:
+            # The pool only passes the trained model on. ``finish`` runs later, when the honest updates are known.
             wait = functools.partial(self._wait, training, finish, deliver)
             self._trainers.pool.add(training, duration_ms, lambda base, made: (base, made), wait, self._is_running)
         else:
@@ -330,23 +347,30 @@ class _AwakeTrainer(Follower):
         deliver: Callable[[R | None], None],
         result: tuple[Vector, TrainedUpdate] | None,
     ) -> None:
-        """Put off the ``finish`` of an omniscient attacker until it knows the honest updates."""
+        """Hand a trained omniscient attacker to the adversary, which lets it forge once the honest updates are known.
+
+        Args:
+            training: The training that has just ended.
+            finish: The function that forges and signs the update.
+            deliver: The callback that receives the forged update, or None if the training gave no model.
+            result: The base model and the outcome of the training, or None if there is no outcome.
+        """
         if result is None:
             deliver(None)
             return
-        base, trained = result
-        if trained.vector is None:
+        base, trained_update = result
+        if trained_update.vector is None:
             deliver(None)
             return
 
         trained_ms = self.clock.now_ms
 
-        def send(forged: R) -> None:
+        def send(forged_update: R) -> None:
             self.waited_ms = self.clock.now_ms - trained_ms
-            deliver(forged)
+            deliver(forged_update)
 
         def forge() -> None:
-            self.clock.submit("forge", lambda: finish(base, trained), 0, send)
+            self.clock.submit("forge", lambda: finish(base, trained_update), duration_ms=0, done=send)
 
-        attacker = WaitingAttacker(self._index, training.settings, base, trained.vector, self._is_running, forge)
+        attacker = WaitingAttacker(self._index, training.settings, base, trained_update.vector, self._is_running, forge)
         self._trainers.adversary.hold(attacker)

@@ -38,7 +38,7 @@ class VirtualValidator:
     def __post_init__(self) -> None:
         self._inbox: list[tuple[int, int, UpdateHeader | Announcement | Entry]] = []
         self._order = itertools.count()
-        self._planned: set[int] = set()
+        self._planned_polls_ms: set[int] = set()
         self.simulation.call_later(0, self._poll)
 
     @property
@@ -73,27 +73,28 @@ class VirtualValidator:
         heapq.heappush(self._inbox, (at_ms, next(self._order), item))
 
         tick_ms = -(-at_ms // self.poll_ms) * self.poll_ms  # rounded up to a multiple of ``poll_ms``
-        if tick_ms not in self._planned:
-            self._planned.add(tick_ms)
+        if tick_ms not in self._planned_polls_ms:
+            self._planned_polls_ms.add(tick_ms)
             self.simulation.call_later(tick_ms - self.simulation.now_ms, self._poll)
 
     def _poll(self) -> None:
+        """Pass all messages that have arrived to the node, in their order, and let the node act on them."""
         now_ms = self.simulation.now_ms
-        self._planned.discard(now_ms)
+        self._planned_polls_ms.discard(now_ms)
         offset_before = self.follower.offset
 
         # Payloads that arrive one after the other are passed on together.
         headers: list[UpdateHeader] = []
         while self._inbox and self._inbox[0][0] <= now_ms:
-            _, _, item = heapq.heappop(self._inbox)
-            if isinstance(item, UpdateHeader):
-                headers.append(item)
+            _, _, message = heapq.heappop(self._inbox)
+            if isinstance(message, UpdateHeader):
+                headers.append(message)
                 continue
             self._take_payloads(headers)
-            if isinstance(item, Announcement):
-                self.node.on_announcement(item)
+            if isinstance(message, Announcement):
+                self.node.on_announcement(message)
             else:
-                self.follower.take([item])
+                self.follower.take([message])
         self._take_payloads(headers)
 
         # If the scorer is busy, new payloads alone need no step: they form the scorer's next batch.

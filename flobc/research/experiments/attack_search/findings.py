@@ -56,16 +56,16 @@ def choose_metric(baseline: Outcome) -> Metric:
 
     Tasks do not declare whether a metric should rise. It should fall if it moved in the same direction as the loss.
     """
-    first = baseline.tests[0]
-    last = baseline.tests[-1]
-    name = next((name for name in last if name != "loss" and math.isfinite(last[name])), "loss")
+    first_test = baseline.tests[0]
+    last_test = baseline.tests[-1]
+    name = next((name for name in last_test if name != "loss" and math.isfinite(last_test[name])), "loss")
     if name == "loss":
         return Metric(name, sign=-1)
     if name == "accuracy":
         return Metric(name, sign=1)
 
-    metric_change = last[name] - first.get(name, math.nan)
-    loss_change = last["loss"] - first["loss"]
+    metric_change = last_test[name] - first_test.get(name, math.nan)
+    loss_change = last_test["loss"] - first_test["loss"]
     return Metric(name, sign=-1 if metric_change * loss_change > 0 else 1)
 
 
@@ -92,7 +92,7 @@ class Comparison:
             "family": self.group,
             "seed": self.run.seed,
             "lost": round(self.damage, 6),
-            "lost_last": round(self.metric.compute_damage(self.attacked, self.baseline, 1), 6),
+            "lost_last": round(self.metric.compute_damage(self.attacked, self.baseline, rounds=1), 6),
             "attacked": round(self.metric.measure(self.attacked), 6),
             "baseline": round(self.metric.measure(self.baseline), 6),
             "weight": round(self.attacked.weight, 4),
@@ -148,25 +148,26 @@ def write_report(directory: Path, chain: str, trials: Sequence[Comparison], find
     _draw_trials(directory, trials)
     _draw_curves(directory, findings[0])
 
-    repeated = [each for finding in findings for each in finding.repeated]
+    repetitions = [comparison for finding in findings for comparison in finding.repeated]
     lines = [*_describe_worst(chain, findings[0]), *_describe_search(trials, findings)]
     texts = {
-        "trials.csv": build_rows_csv([each.to_row() for each in trials]),
-        "confirmations.csv": build_rows_csv([each.to_row() for each in repeated]),
+        "trials.csv": build_rows_csv([comparison.to_row() for comparison in trials]),
+        "confirmations.csv": build_rows_csv([comparison.to_row() for comparison in repetitions]),
         REPORT: "\n".join(lines) + "\n",
     }
     write_files(directory, texts)
 
 
 def _describe_worst(chain: str, finding: Finding) -> list[str]:
+    """Return the Markdown lines that open the report: the worst attack, its damage, and whether notices exposed it."""
     worst = finding.worst
     run = worst.run
     validators = f"`{run.validator_attack}`" if run.validator_attack else "honest"
     remarks = [worst.attacked.stopped, *worst.attacked.notices, *worst.attacked.deviations]
 
     seeds = show_count(len(finding.repeated), "seed")
-    named = sum(bool(each.attacked.named) for each in finding.repeated)
-    false_alarms = sum(bool(each.baseline.notices) for each in finding.repeated)
+    num_runs_naming_attacker = sum(bool(repetition.attacked.named) for repetition in finding.repeated)
+    false_alarms = sum(bool(repetition.baseline.notices) for repetition in finding.repeated)
 
     return [
         "# The worst attack that the search found\n",
@@ -177,7 +178,7 @@ def _describe_worst(chain: str, finding: Finding) -> list[str]:
         f"- Trainers: `{run.attack}`",
         f"- Validators: {validators}",
         f"- Runs with a notice: {finding.noticed} of {len(finding.repeated)}",
-        f"- Runs in which a notice names an attacker: {named}",
+        f"- Runs in which a notice names an attacker: {num_runs_naming_attacker}",
         f"- Baselines with a notice: {false_alarms}\n",
         f"`flobc run --scenario {WORST}` repeats its worst run, which has the seed {run.seed}.\n",
         *(f"> {sentence}\n" for sentence in remarks if sentence),
@@ -186,6 +187,7 @@ def _describe_worst(chain: str, finding: Finding) -> list[str]:
 
 
 def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) -> list[str]:
+    """Return the Markdown sections on the trials that were repeated with other seeds, and on all trials."""
     titles = ("trial", "family", "lost in the search", "with other seeds", "each seed", "last model", "with a notice")
     rows = [
         (
@@ -193,26 +195,27 @@ def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) 
             finding.found.group,
             show_damage(finding.found.damage),
             show_damage(finding.damage),
-            ", ".join(show_damage(each.damage) for each in finding.repeated),
-            show_damage(fmean(each.to_row()["lost_last"] for each in finding.repeated)),
+            ", ".join(show_damage(repetition.damage) for repetition in finding.repeated),
+            show_damage(fmean(repetition.to_row()["lost_last"] for repetition in finding.repeated)),
             f"{finding.noticed} of {len(finding.repeated)}",
         )
         for finding in findings
     ]
 
-    stopped = sum(bool(each.attacked.stopped) for each in trials)
+    num_stopped = sum(bool(repetition.attacked.stopped) for repetition in trials)
     return [
         "## The worst trials, repeated with other seeds\n",
         *build_table(titles, rows),
         "\n## All trials\n",
         f"The search ran {show_count(len(trials), 'trial')} with the seed {trials[0].run.seed}. The chain stopped "
-        f"early in {stopped} of them. [trials.csv](trials.csv) has each trial, and "
+        f"early in {num_stopped} of them. [trials.csv](trials.csv) has each trial, and "
         "[confirmations.csv](confirmations.csv) each repetition.\n",
         "![The damage in each trial](trials.png)",
     ]
 
 
 def _draw_trials(directory: Path, trials: Sequence[Comparison]) -> None:
+    """Write trials.png and trials.svg: the damage of each trial, with one colour for each family of attacks."""
     lines = []
     for name in sorted({trial.group for trial in trials}):
         group = [trial for trial in trials if trial.group == name]
@@ -226,6 +229,7 @@ def _draw_trials(directory: Path, trials: Sequence[Comparison]) -> None:
 
 
 def _draw_curves(directory: Path, finding: Finding) -> None:
+    """Write curves.png and curves.svg: the metric by round with and without the attack, in one panel for each seed."""
     metric = finding.found.metric
     panels = []
     for repetition in finding.repeated:

@@ -82,10 +82,12 @@ def load_trainer_family(text: str) -> Family:
     Raises:
         UsageError: If there is no such attack, or it refuses the options.
     """
-    name, kind, options = find_attack(text, ATTACKS, Attack, "attack")
-    code = compute_attack_digest(name, ATTACKS)
-    starts = [start | {"claim": start.get("claim", 1.0)} for start in _add_defaults(kind, kind.search_starts)]
-    family = _build_family(name, options, {**kind.search_space, **_CLAIMS}, starts, code)
+    name, attack_class, options = find_attack(text, ATTACKS, Attack, "attack")
+    code_digest = compute_attack_digest(name, ATTACKS)
+    starts = [
+        start | {"claim": start.get("claim", 1.0)} for start in _add_defaults(attack_class, attack_class.search_starts)
+    ]
+    family = _build_family(name, options, {**attack_class.search_space, **_CLAIMS}, starts, code_digest)
 
     for start in family.starts:  # report invalid options before the first run
         parse_attack(family.spell(start))
@@ -98,44 +100,52 @@ def load_validator_family(text: str) -> Family:
     Raises:
         UsageError: If there is no such attack, or it refuses the options.
     """
-    name, kind, options = find_attack(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
-    code = compute_attack_digest(name, VALIDATOR_ATTACKS)
-    family = _build_family(name, options, kind.search_space, _add_defaults(kind, [{}]), code)
+    name, attack_class, options = find_attack(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
+    code_digest = compute_attack_digest(name, VALIDATOR_ATTACKS)
+    family = _build_family(name, options, attack_class.search_space, _add_defaults(attack_class, [{}]), code_digest)
 
     parse_validator_attack(family.spell(family.starts[0]))  # report invalid options before the first run
     return family
 
 
-def _add_defaults(kind: type[Any], starts: Sequence[Mapping[str, object]]) -> list[dict[str, object]]:
-    """Return the starts with the default of each searched option that they lack. Refuse unknown options."""
-    parameters = inspect.signature(kind).parameters
-    declared = set(kind.search_space).union(*starts)
-    unknown = declared - set(parameters) - set(_CLAIMS)
+def _add_defaults(attack_class: type[Any], starts: Sequence[Mapping[str, object]]) -> list[dict[str, object]]:
+    """Complete each start, which is a set of options to try first, with the defaults of the other searched options.
+
+    Raises:
+        UsageError: If the attack's class searches an option that its constructor does not take.
+    """
+    parameters = inspect.signature(attack_class).parameters
+    declared_options = set(attack_class.search_space).union(*starts)
+    unknown = declared_options - set(parameters) - set(_CLAIMS)
     if unknown:
         raise UsageError(
-            f"{kind.__name__} searches the option {min(unknown)!r}, which it does not take; fix its declaration."
+            f"{attack_class.__name__} searches the option {min(unknown)!r}, which it does not take; "
+            "fix its declaration."
         )
 
-    defaults = {key: item.default for key, item in parameters.items() if item.default is not item.empty}
-    searched = {key: value for key, value in defaults.items() if key in kind.search_space}
-    return [{**searched, **start} for start in starts]
+    defaults = {
+        key: parameter.default for key, parameter in parameters.items() if parameter.default is not parameter.empty
+    }
+    searched_defaults = {key: value for key, value in defaults.items() if key in attack_class.search_space}
+    return [{**searched_defaults, **start} for start in starts]
 
 
 def _build_family(
     name: str, options: str, space: SearchSpace, starts: Sequence[Mapping[str, object]], code: bytes
 ) -> Family:
-    fixed = tuple(option for option in options.split(",") if option)
-    fixed_keys = {option.partition("=")[0] for option in fixed}
+    """Return a family whose search space and starts leave out the ``options`` that the user fixed as ``key=value``."""
+    fixed_options = tuple(option for option in options.split(",") if option)
+    fixed_keys = {option.partition("=")[0] for option in fixed_options}
     free_space = {key: values for key, values in space.items() if key not in fixed_keys}
 
     # Starts that differ only in fixed options are the same attack.
     free_starts: list[Mapping[str, object]] = []
     for start in starts:
-        free = {key: value for key, value in start.items() if key not in fixed_keys}
-        if free not in free_starts:
-            free_starts.append(free)
+        free_options = {key: value for key, value in start.items() if key not in fixed_keys}
+        if free_options not in free_starts:
+            free_starts.append(free_options)
 
-    return Family(name, fixed, free_space, tuple(free_starts), code.hex())
+    return Family(name, fixed_options, free_space, tuple(free_starts), code.hex())
 
 
 @dataclass(frozen=True)
@@ -182,6 +192,7 @@ class Adversary:
             return starts[number]
 
         rng = np.random.default_rng(derive_seed(seed, "proposal", number))
+        # After the starts, trials alternate between refining the worst attack and a wholly new proposal.
         if results and (number - len(starts)) % 2 == 0:
             return self._refine_worst(results, rng)
 
@@ -190,15 +201,18 @@ class Adversary:
 
     def _refine_worst(self, results: Results, rng: np.random.Generator) -> Point:
         """Return the worst attack so far, with a few of the values that Optuna proposes for it."""
-        worst, _ = max(results, key=lambda result: result[1])
-        proposed = self._ask_options(worst, results, rng)
+        worst_point, _ = max(results, key=lambda result: result[1])
+        proposed_options = self._ask_options(worst_point, results, rng)
 
-        changes = [item for item in proposed.items() if item not in worst.items()]
-        chosen = sorted(rng.permutation(len(changes))[:_CHANGES])
-        return worst | dict(changes[position] for position in chosen)
+        changes = [option for option in proposed_options.items() if option not in worst_point.items()]
+        chosen_positions = sorted(rng.permutation(len(changes))[:_CHANGES])
+        return worst_point | dict(changes[position] for position in chosen_positions)
 
     def _ask_options(self, families: Point, results: Results, rng: np.random.Generator) -> Point:
-        """Return options for the families of a point. Optuna relates options only if all its trials have them."""
+        """Return the options that Optuna proposes for the family that ``families`` selects for each role.
+
+        Optuna gets only the results of the same family, because it relates options only if all its trials have them.
+        """
         options: Point = {}
         for role, choices in self._roles.items():
             position = families[role]
@@ -208,14 +222,17 @@ class Adversary:
         return options
 
     def _list_starts(self) -> list[Point]:
-        """Return the known attacks. Families take turns, so that a short search tries each."""
-        liars = _build_point("validators", 0, self.validators[0].starts[0]) if self.validators else {}
+        """Return the known strong attacks. The trainers' families take turns, so that even a short search tries each.
+
+        Lying validators always use the first start of their first family.
+        """
+        validator_point = _build_point("validators", 0, self.validators[0].starts[0]) if self.validators else {}
 
         points = []
         for turn in range(max(len(family.starts) for family in self.trainers)):
             for position, family in enumerate(self.trainers):
                 if turn < len(family.starts):
-                    points.append(_build_point("trainers", position, family.starts[turn]) | liars)
+                    points.append(_build_point("trainers", position, family.starts[turn]) | validator_point)
         return points
 
 
@@ -228,12 +245,12 @@ def _ask(space: SearchSpace, results: Results, rng: np.random.Generator) -> Poin
 
     for point, damage in results:
         # A start may lack a value, or have one outside the range.
-        inside = {name: point[name] for name in space if name in point and _contains(space[name], point[name])}
-        known = {name: distributions[name] for name in inside}
-        study.add_trial(optuna.trial.create_trial(params=inside, distributions=known, value=damage))
+        valid_values = {name: point[name] for name in space if name in point and _contains(space[name], point[name])}
+        their_distributions = {name: distributions[name] for name in valid_values}
+        study.add_trial(optuna.trial.create_trial(params=valid_values, distributions=their_distributions, value=damage))
 
-    proposed = study.ask(distributions).params
-    return {name: _round(proposed[name], values) for name, values in space.items()}
+    proposed_values = study.ask(distributions).params
+    return {name: _round(proposed_values[name], values) for name, values in space.items()}
 
 
 def _build_point(role: str, position: int, options: Mapping[str, object]) -> Point:

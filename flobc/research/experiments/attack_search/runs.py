@@ -99,6 +99,7 @@ class Simulator:
         simulation = read_simulation("scenario", self.write_scenario(run), task=self._task)
         settings = simulation.settings
 
+        # Test only the last models, unless the whole curve is wanted, or ``patience`` may end the run at any round.
         tests_from = 0 if run.has_curve or settings.patience else settings.rounds - LAST_ROUNDS + 1
         outcome = self._simulate(simulation, tests_from, started_s)
 
@@ -108,6 +109,7 @@ class Simulator:
         return outcome
 
     def _simulate(self, simulation: SimulationSpec, tests_from: int, started_s: float) -> Outcome:
+        """Run a simulation with the cached task and data. Only the data of the most recent seed is kept."""
         settings = simulation.settings
         set_device(settings.device)
         task = self._loaded_task or get_task(settings.task)
@@ -115,12 +117,13 @@ class Simulator:
         if settings.seed not in self._shards:
             self._shards = {settings.seed: build_shards(settings, task)}
 
-        # Stopping the chain is a success for an attacker.
-        result, stopped = run_trial(simulation, task, shards=self._shards[settings.seed], tests_from=tests_from)
-        return _build_outcome(result, stopped, started_s)
+        # A chain that stops early is no error here, because that is a success for an attacker.
+        result, stop_reason = run_trial(simulation, task, shards=self._shards[settings.seed], tests_from=tests_from)
+        return _build_outcome(result, stop_reason, started_s)
 
 
-def _build_outcome(result: RunResult, stopped: str, started_s: float) -> Outcome:
+def _build_outcome(result: RunResult, stop_reason: str, started_s: float) -> Outcome:
+    """Reduce a run's result to what a search stores. ``started_s`` is the ``time.monotonic()`` of the run's start."""
     blocks = result.blocks
     attackers = {result.prepared.trainers[index].public_key for index in result.attacks}
     decisions = [decision for block in blocks for decision in block.body.decisions]
@@ -128,7 +131,7 @@ def _build_outcome(result: RunResult, stopped: str, started_s: float) -> Outcome
 
     notices = NoticeWatch(result.prepared.genesis.params, blocks, result.site_nodes).list_notices()
     annotations = Annotations(result.names, sites=result.site_nodes)
-    parties = {key for notice in notices for key in notice.parties}
+    keys_in_notices = {key for notice in notices for key in notice.parties}
 
     tests = result.tests
     return Outcome(
@@ -136,9 +139,9 @@ def _build_outcome(result: RunResult, stopped: str, started_s: float) -> Outcome
         tests=[test.values for test in tests.values()],
         weight=attackers_share / WEIGHT_ONE / max(1, len(blocks)),
         notices=[notice.describe(annotations) for notice in notices],
-        named=len(parties & attackers),
-        accused=len(parties - attackers),
-        stopped=stopped,
+        named=len(keys_in_notices & attackers),
+        accused=len(keys_in_notices - attackers),
+        stopped=stop_reason,
         seconds=time.monotonic() - started_s,
         deviations=list(result.deviations),
     )
@@ -159,16 +162,16 @@ class Workers:
                 yield run, self._simulator.simulate(run)
             return
 
-        waiting = iter(runs)
-        running: dict[Future[Outcome], Run] = {}
+        waiting_runs = iter(runs)
+        run_by_future: dict[Future[Outcome], Run] = {}
         while True:
-            for run in islice(waiting, self._count - len(running)):
-                running[self._pool.submit(_simulate, run)] = run
-            if not running:
+            for run in islice(waiting_runs, self._count - len(run_by_future)):
+                run_by_future[self._pool.submit(_simulate, run)] = run
+            if not run_by_future:
                 return
 
-            for future in wait(running, return_when=FIRST_COMPLETED).done:
-                yield running.pop(future), self._pool.get_result(future)
+            for future in wait(run_by_future, return_when=FIRST_COMPLETED).done:
+                yield run_by_future.pop(future), self._pool.get_result(future)
 
     def close(self) -> None:
         """End the worker processes."""

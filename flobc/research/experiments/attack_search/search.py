@@ -56,7 +56,7 @@ from flobc.text.formatting import show_count
 from flobc.version import __version__
 
 STATE = "search.json"
-CONFIRMED = 3
+NUM_CONFIRMED = 3
 """This many of the worst trials are repeated with other seeds. With 3 seeds, this costs as much as 12 trials."""
 LIES = ("collusion", "inflation", "deflation")
 """The default attacks of validators. The first helps in the known attacks."""
@@ -180,7 +180,8 @@ def load_chain(scenario: Path | str | Mapping[str, Any] | None, given: Given, ta
         UsageError: If the scenario is invalid or has attacks, or a parameter has no key in a scenario.
     """
     if scenario is None:
-        resolve(given, task, purpose="simulation")  # its messages name options instead of a scenario's lines
+        # Check the parameters first, so that errors name options instead of the lines of a generated scenario.
+        resolve(given, task, purpose="simulation")
     source, root = parse_document(*load_scenario_text({} if scenario is None else scenario))
 
     sections: dict[str, dict[str, str]] = {}
@@ -212,7 +213,7 @@ def run_search(
         task: A task object, or None for the task that ``chain`` names.
         options: The adversary, and how long to search.
         directory: Where the search's state and report are stored.
-        announce: Gets a sentence about each finished run.
+        announce: A function that is called with a sentence about each finished run.
 
     Raises:
         UsageError: If the options are invalid, or ``directory`` holds other files or another search.
@@ -224,7 +225,8 @@ def run_search(
         raise UsageError("All trainers would attack, so there is no baseline; lower the share of attackers.")
     adversary = _build_adversary(settings, task or get_task(settings.task), options)
 
-    if directory.is_dir() and not (directory / STATE).is_file() and any(directory.iterdir()):
+    has_files = directory.is_dir() and any(directory.iterdir())
+    if has_files and not (directory / STATE).is_file():
         raise UsageError(f"{directory} is not empty and holds no search; choose another --out.")
     state = _State(directory, _compute_digest(chain, adversary, options))
 
@@ -235,20 +237,20 @@ def run_search(
         trials = search.search()
         findings = search.confirm(_choose_worst(trials))
 
-        worst = findings[0]
-        write_files(directory, {WORST: simulator.write_scenario(worst.worst.run)})
+        worst_finding = findings[0]
+        write_files(directory, {WORST: simulator.write_scenario(worst_finding.worst.run)})
         write_report(directory, _describe_chain(settings, options), trials, findings)
 
     return AttackSearchResult(
-        unit=worst.found.metric.unit,
-        lost=worst.damage,
-        lost_in_search=worst.found.damage,
-        attack=worst.found.run.attack,
-        validator_attack=worst.found.run.validator_attack,
-        noticed=worst.noticed,
+        unit=worst_finding.found.metric.unit,
+        lost=worst_finding.damage,
+        lost_in_search=worst_finding.found.damage,
+        attack=worst_finding.found.run.attack,
+        validator_attack=worst_finding.found.run.validator_attack,
+        noticed=worst_finding.noticed,
         command=shlex.join(["flobc", "run", "--scenario", str(directory / WORST)]),
-        trials=[each.to_row() for each in trials],
-        confirmations=[each.to_row() for finding in findings for each in finding.repeated],
+        trials=[comparison.to_row() for comparison in trials],
+        confirmations=[comparison.to_row() for finding in findings for comparison in finding.repeated],
     )
 
 
@@ -257,15 +259,16 @@ def _build_adversary(settings: ResolvedSettings, task: Task, options: SearchOpti
     if options.validator_families and not options.lying_ppm:
         raise UsageError("An attack by validators needs validators that lie; add --lying-validators 25%.")
 
-    trainers = [load_trainer_family(text) for text in options.families or ["adaptive"]]
-    validators = []
+    trainer_families = [load_trainer_family(text) for text in options.families or ["adaptive"]]
+    validator_families = []
     if options.lying_ppm:
-        validators = [load_validator_family(text) for text in options.validator_families or LIES]
+        validator_families = [load_validator_family(text) for text in options.validator_families or LIES]
 
     build_shards(settings, task)  # before the model, because some tasks build it from examples
+    # By default, also search false running statistics if the model has any.
     if not options.families and any(tensor.kind in ("buffer", "variance") for tensor in task.model_info().tensors):
-        trainers.append(load_trainer_family("false_statistics"))
-    return Adversary(tuple(trainers), tuple(validators))
+        trainer_families.append(load_trainer_family("false_statistics"))
+    return Adversary(tuple(trainer_families), tuple(validator_families))
 
 
 def _count_attackers(share_ppm: int, nodes: int) -> int:
@@ -290,20 +293,23 @@ def _describe_chain(settings: ResolvedSettings, options: SearchOptions) -> str:
 
 
 def _choose_worst(trials: Sequence[Comparison]) -> list[Comparison]:
-    """Return the worst trial and those of other families, because the next worst are often nearly the same attack."""
-    distinct: dict[Run, Comparison] = {}
+    """Return the ``NUM_CONFIRMED`` most damaging trials, but prefer the worst trial of each family.
+
+    The second worst trial of a family is often nearly the same attack as its worst.
+    """
+    trial_by_run: dict[Run, Comparison] = {}
     for trial in trials:
-        distinct.setdefault(trial.run, trial)
-    ranked = sorted(distinct.values(), key=lambda trial: (-trial.damage, trial.number))
+        trial_by_run.setdefault(trial.run, trial)
+    worst_first = sorted(trial_by_run.values(), key=lambda trial: (-trial.damage, trial.number))
 
     worst_by_group: dict[str, Comparison] = {}
-    others = []
-    for trial in ranked:
+    other_trials = []
+    for trial in worst_first:
         if trial.group in worst_by_group:
-            others.append(trial)
+            other_trials.append(trial)
         else:
             worst_by_group[trial.group] = trial
-    return [*worst_by_group.values(), *others][:CONFIRMED]
+    return [*worst_by_group.values(), *other_trials][:NUM_CONFIRMED]
 
 
 class _State:
@@ -324,6 +330,10 @@ class _State:
             self.save()
 
     def _read(self, data: Mapping[str, Any]) -> bool:
+        """Take the proposals and outcomes from the stored file, and return True to show that the file exists.
+
+        The file of another search is ignored if it has no finished trial, and otherwise raises ``UsageError``.
+        """
         if data["digest"] != self._digest:
             if len(data["outcomes"]) <= 1:  # no trial has finished, usually because of a mistake that is fixed now
                 return True
@@ -369,14 +379,14 @@ class _Search:
         seeds = range(self.seed + 1, self.seed + 1 + self.options.seeds)
         self._compute_baselines(seeds)
 
-        numbers = {self._build_run(trial.number, seed): trial.number for seed in seeds for trial in trials}
-        for run in self._compute(numbers):
-            self._announce_result(f"seed {run.seed}, trial", self._compare(numbers[run], run.seed))
+        trial_number_by_run = {self._build_run(trial.number, seed): trial.number for seed in seeds for trial in trials}
+        for run in self._compute(trial_number_by_run):
+            self._announce_result(f"seed {run.seed}, trial", self._compare(trial_number_by_run[run], run.seed))
 
         findings = []
         for trial in trials:
-            repeated = [self._compare(trial.number, seed) for seed in seeds]
-            findings.append(Finding(trial, repeated))
+            repetitions = [self._compare(trial.number, seed) for seed in seeds]
+            findings.append(Finding(trial, repetitions))
         return sorted(findings, key=lambda finding: -finding.damage)
 
     def _propose(self) -> Iterator[Run]:
@@ -384,7 +394,7 @@ class _Search:
         points = self.state.points
         for number in range(1, self.options.trials + 1):
             if number > len(points):
-                results = [(points[each.number - 1], each.damage) for each in self._list_trials()]
+                results = [(points[trial.number - 1], trial.damage) for trial in self._list_trials()]
                 points.append(self.adversary.propose(self.seed, number - 1, results))
             yield self._build_run(number, self.seed)
 
@@ -396,6 +406,7 @@ class _Search:
             yield run
 
     def _compute_baselines(self, seeds: Iterable[int]) -> None:
+        """Run the chain with absent attackers for each seed. Raise ``FlobcError`` if such a chain stops early."""
         runs = list(map(self._build_baseline, seeds))
         for run in self._compute(runs):
             self.announce(f"seed {run.seed}, attackers absent: {self.state.outcomes[run].seconds:.1f} s")
@@ -406,7 +417,7 @@ class _Search:
                 raise FlobcError(f"There is no baseline, because the run without attackers failed. {outcome.stopped}")
 
     def _build_baseline(self, seed: int) -> Run:
-        return Run(f"absent@{self.options.attackers_ppm / PPM:g}", "", seed)
+        return Run(f"absent@{self.options.attackers_ppm / PPM:g}", validator_attack="", seed=seed)
 
     def _build_run(self, number: int, seed: int) -> Run:
         point = self.state.points[number - 1]

@@ -45,7 +45,7 @@ SAMPLE = "closest of the sample"
 
 Reconstructions are also chosen by their similarity, so only this comparison shows what they are worth.
 """
-_VICTIMS = {"gradient": 1}
+_MAX_VICTIMS = {"gradient": 1}
 """How many trainers are attacked, for attacks that take seconds for each. Other attacks attack all trainers but one."""
 _GUESSES = 10
 """Number of sets of unrelated examples with which a finding is compared."""
@@ -98,22 +98,23 @@ class LeakageEvaluation:
 
         If the attack recovers images, the data also contain some originals and their reconstructions.
         """
-        victims = range(len(self.shards.trainers) - 1)[: _VICTIMS.get(attack)]
+        max_victims = _MAX_VICTIMS.get(attack)  # None means no limit
+        victims = range(len(self.shards.trainers) - 1)[:max_victims]  # the last trainer is an attacker
         results = {name: self.attack(attack, build_view(self.chain), victims) for name, build_view in POSITIONS.items()}
         data: dict[str, Any] = {
             "found": {name: result.found for name, result in results.items()},
             "guessed": {name: result.guessed for name, result in results.items()},
         }
 
-        recovered = {name: result.images for name, result in results.items() if result.images is not None}
-        if recovered:
+        recovered_images = {name: result.images for name, result in results.items() if result.images is not None}
+        if recovered_images:
             data["shape"] = list(self.background.inputs.shape[1:])
-            data["images"] = self._encode_images(recovered, victims)
+            data["images"] = self._encode_images(recovered_images, victims)
         return data
 
     def _encode_images(self, recovered: dict[str, Table], victims: Sequence[int]) -> dict[str, list[str]]:
         """Return the first private images, the closest ones of the sample, and what each position recovered."""
-        private = concatenate([self._get_private(victim) for victim in victims])[:MAX_PICTURES]
+        private = concatenate([self._get_private_examples(victim) for victim in victims])[:MAX_PICTURES]
         sample = flatten(self.background.sample)
         images = {ORIGINAL: flatten(private), SAMPLE: Reconstruction(sample, sample).find_closest(private), **recovered}
 
@@ -122,18 +123,28 @@ class LeakageEvaluation:
         return {name: encode_pictures(rows[:MAX_PICTURES], low, high) for name, rows in images.items()}
 
     def attack(self, attack: str, holdings: PartyView, victims: Sequence[int]) -> Result:
-        """Attack some trainers from one position."""
+        """Attack some trainers from one party's position, and return the mean result.
+
+        Each victim is attacked with the known change of the model that it caused with the fewest other trainers.
+
+        Args:
+            attack: A name in ``PRIVACY_ATTACKS``.
+            holdings: The log, payloads and keys that the attacking party holds.
+            victims: The numbers of the attacked trainers.
+        """
         genesis = self.chain.prepared.genesis
         training = self.chain.prepared.settings.training
-        known = list_changes(genesis, holdings, training, self.last)
+        known_changes = list_changes(genesis, holdings, training, self.last)
 
         results = []
         for victim in victims:
             key = self.chain.prepared.trainers[victim].public_key
-            causes = [item for item in known if key in item.trainers]
-            if causes:  # otherwise the update was rejected, so no model depends on it, and it cannot be decrypted
-                closest = min(causes, key=lambda item: len(item.trainers))
-                results.append(self._attack_trainer(attack, victim, closest.change))
+            changes_by_victim = [known_change for known_change in known_changes if key in known_change.trainers]
+            if (
+                changes_by_victim
+            ):  # otherwise the update was rejected, so no model depends on it, and it cannot be decrypted
+                narrowest_change = min(changes_by_victim, key=lambda known_change: len(known_change.trainers))
+                results.append(self._attack_trainer(attack, victim, narrowest_change.change))
 
         images = [result.images for result in results if result.images is not None]
         return Result(
@@ -143,14 +154,17 @@ class LeakageEvaluation:
         )
 
     def _attack_trainer(self, attack: str, victim: int, change: ObservedChange) -> Result:
-        """Attack a trainer with a change. Several positions know the same changes, so results are cached."""
+        """Attack one change of the model, and compare the finding with the victim's examples and with unrelated ones.
+
+        Results are cached, because several parties know the same changes.
+        """
         key = attack, victim, change.difference.tobytes()
         if key not in self._results:
             finding = self._find(attack, change)
-            private = self._get_private(victim)
-            images = finding.find_closest(private) if isinstance(finding, Reconstruction) else None
-            others = self._choose_others(victim, len(private))
-            self._results[key] = Result(finding.compare(private), finding.guess(others), images)
+            private_examples = self._get_private_examples(victim)
+            images = finding.find_closest(private_examples) if isinstance(finding, Reconstruction) else None
+            unrelated_sets = self._choose_others(victim, len(private_examples))
+            self._results[key] = Result(finding.compare(private_examples), finding.guess(unrelated_sets), images)
         return self._results[key]
 
     def _find(self, attack: str, change: ObservedChange) -> AttackResult:
@@ -159,7 +173,7 @@ class LeakageEvaluation:
             self._findings[key] = PRIVACY_ATTACKS[attack](change, self.background)
         return self._findings[key]
 
-    def _get_private(self, trainer: int) -> Examples:
+    def _get_private_examples(self, trainer: int) -> Examples:
         """Return the examples from which a trainer learnt in the last round."""
         shard = self.shards.trainers[trainer]
         base = self.last.block.height - 1

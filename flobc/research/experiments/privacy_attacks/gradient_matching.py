@@ -36,16 +36,16 @@ def invert_gradient(change: ObservedChange, background: BackgroundKnowledge) -> 
     """
     module = background.build_module(change.base)
     parameters = dict(module.named_parameters())
-    trained = []
-    wanted = []
+    trained_parameters = []
+    target_gradients = []
     for tensor, start, stop in place_tensors(background.model.tensors):
         if tensor.name in parameters:
-            trained.append(parameters[tensor.name])
+            trained_parameters.append(parameters[tensor.name])
             # A step goes against the gradient.
-            wanted.append(-torch.from_numpy(change.difference[start:stop]).view(tensor.shape))
+            target_gradients.append(-torch.from_numpy(change.difference[start:stop]).view(tensor.shape))
 
-    count = min(change.examples, _MAX_IMAGES)
-    labels = torch.from_numpy(estimate_labels(change, background).choose_labels(count))
+    num_images = min(change.examples, _MAX_IMAGES)
+    labels = torch.from_numpy(estimate_labels(change, background).choose_labels(num_images))
 
     sample = background.inputs
     noise = torch.randn((len(labels), *sample.shape[1:]), generator=build_generator(0))
@@ -58,9 +58,9 @@ def invert_gradient(change: ObservedChange, background: BackgroundKnowledge) -> 
             gradient = torch.zeros_like(images)
             optimizer = build_optimizer([images], [gradient], TrainSettings(optimizer="adam", learning_rate=rate))
             for _ in range(steps):
-                guessed = images.detach().requires_grad_()
-                distance = _compute_distance(module, trained, wanted, guessed, labels)
-                gradient.copy_(torch.autograd.grad(distance, guessed)[0].sign())
+                guessed_images = images.detach().requires_grad_()
+                distance = _compute_distance(module, trained_parameters, target_gradients, guessed_images, labels)
+                gradient.copy_(torch.autograd.grad(distance, guessed_images)[0].sign())
                 optimizer.step()
                 images.clamp_(low, high)
 
@@ -68,14 +68,21 @@ def invert_gradient(change: ObservedChange, background: BackgroundKnowledge) -> 
 
 
 def _compute_distance(
-    module: nn.Module, trained: Sequence[Tensor], wanted: Sequence[Tensor], images: Tensor, labels: Tensor
+    module: nn.Module,
+    trained_parameters: Sequence[Tensor],
+    target_gradients: Sequence[Tensor],
+    images: Tensor,
+    labels: Tensor,
 ) -> Tensor:
-    """Return how much the gradient of these images differs from the wanted direction."""
+    """Return 1 - cos(gradient of these images, ``target_gradients``) + ``_SMOOTHNESS`` * their total variation."""
     loss = functional.cross_entropy(find_scores(module(images)), labels)
-    gradients = torch.autograd.grad(loss, trained, create_graph=True)
+    gradients = torch.autograd.grad(loss, trained_parameters, create_graph=True)
 
-    product = sum(((one * other).sum() for one, other in zip(gradients, wanted, strict=True)), torch.zeros(()))
-    lengths = torch.stack([_measure_length(gradients), _measure_length(wanted)]).prod()
+    product = sum(
+        ((gradient * target).sum() for gradient, target in zip(gradients, target_gradients, strict=True)),
+        torch.zeros(()),
+    )
+    lengths = torch.stack([_measure_length(gradients), _measure_length(target_gradients)]).prod()
     roughness = sum((images.diff(dim=axis).abs().mean() for axis in range(2, images.dim())), torch.zeros(()))
     return 1 - product / lengths + _SMOOTHNESS * roughness
 

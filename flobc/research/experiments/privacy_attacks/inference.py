@@ -29,16 +29,16 @@ class LabelEstimate(AttackResult):
 
     def compare(self, examples: Examples) -> float:
         """Return how many labels are right, in percent, if the attacker names one label for each example."""
-        named = np.bincount(self.choose_labels(len(examples)), minlength=len(self.shares))
-        true = count_labels(examples, len(self.shares))
-        return 100 * float(np.minimum(named, true).sum() / len(examples))
+        guessed_counts = np.bincount(self.choose_labels(len(examples)), minlength=len(self.shares))
+        true_counts = count_labels(examples, len(self.shares))
+        return 100 * float(np.minimum(guessed_counts, true_counts).sum() / len(examples))
 
     def choose_labels(self, count: int) -> npt.NDArray[np.int64]:
         """Return the most likely labels of ``count`` examples, in ascending order (largest remainder method)."""
-        wanted = self.shares * count
-        counts = np.floor(wanted).astype(np.int64)
-        missing = count - int(counts.sum())
-        counts[np.argsort(counts - wanted, kind="stable")[:missing]] += 1
+        exact_counts = self.shares * count
+        counts = np.floor(exact_counts).astype(np.int64)
+        num_missing = count - int(counts.sum())
+        counts[np.argsort(counts - exact_counts, kind="stable")[:num_missing]] += 1
         return np.repeat(np.arange(len(counts)), counts)
 
 
@@ -48,7 +48,7 @@ def count_labels(examples: Examples, classes: int) -> npt.NDArray[np.int64]:
 
 
 def estimate_labels(change: ObservedChange, background: BackgroundKnowledge) -> LabelEstimate:
-    """Read the labels off the biases of the last layer.
+    """Estimate each class's share of the private labels from the change of the last layer's biases.
 
     In a step, the bias of a class rises by the learning rate times the difference between the share of examples with
     this label and the mean probability that the model predicts. The attacker measures this probability with its sample.
@@ -58,10 +58,10 @@ def estimate_labels(change: ObservedChange, background: BackgroundKnowledge) -> 
     spans = [
         slice(start, stop) for tensor, start, stop in place_tensors(background.model.tensors) if tensor.kind == "train"
     ]
-    bias_change = change.difference[spans[-1]].astype(np.float64)
+    bias_change = change.difference[spans[-1]].astype(np.float64)  # the last trained tensor is the last layer's bias
 
-    predicted = [_predict_shares(vector, background) for vector in (change.base, change.result)]
-    shares = np.mean(predicted, axis=0) + bias_change / (background.training.learning_rate * change.steps)
+    predicted_shares = [_predict_shares(vector, background) for vector in (change.base, change.result)]
+    shares = np.mean(predicted_shares, axis=0) + bias_change / (background.training.learning_rate * change.steps)
     shares = np.maximum(shares, 0)
 
     if not shares.sum():

@@ -57,34 +57,38 @@ def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[
     """
     initial = build_initial_state(genesis)
     steps = [step for step in fold_log(initial, log) if step.committed is not None]
-    missing = DataError("Leakage is measured in a chain's last round, but this chain has no block or lacks its models.")
+    missing_error = DataError(
+        "Leakage is measured in a chain's last round, but this chain has no block or lacks its models."
+    )
     if not steps:
-        raise missing
+        raise missing_error
 
     def load(digest: bytes) -> Vector:
         vector = get_model(digest)
         if vector is None:
-            raise missing
+            raise missing_error
         return vector
 
     parent = steps[-1].before.head.header
     block = steps[-1].after.head
-    before = load(parent.model)
-    after = load(block.header.model)
+    model_before = load(parent.model)
+    model_after = load(block.header.model)
 
     # If a server optimiser took a step, the new model is not the old one plus the aggregate.
     if block.header.optimizer.steps > parent.optimizer.steps:
         if is_optimizer_state_private(genesis.params):
             headers = [step.before.head.header for step in steps] + [block.header]
-            change = _estimate_pseudo_gradient(genesis, [load(header.model) for header in headers])
+            aggregate = _estimate_pseudo_gradient(genesis, [load(header.model) for header in headers])
         else:
-            old = load(parent.optimizer.moments[0]) if parent.optimizer.moments else np.zeros_like(before)
-            change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
-        trained = genesis.model.count("train")
-        after = np.concatenate([(before + change)[:trained], after[trained:]], dtype=np.float32)
+            old_moment = load(parent.optimizer.moments[0]) if parent.optimizer.moments else np.zeros_like(model_before)
+            aggregate = _find_pseudo_gradient(genesis, old_moment, load(block.header.optimizer.moments[0]))
+        num_trained = genesis.model.count("train")
+        model_after = np.concatenate(
+            [(model_before + aggregate)[:num_trained], model_after[num_trained:]], dtype=np.float32
+        )
 
-    opened = steps[-2].after if len(steps) > 1 else initial
-    return PublicRound(block, before, after, opened)
+    opening_state = steps[-2].after if len(steps) > 1 else initial
+    return PublicRound(block, model_before, model_after, opening_state)
 
 
 def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray[np.float64]:
@@ -95,58 +99,65 @@ def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray
 
 
 def _estimate_pseudo_gradient(genesis: Genesis, models: list[Vector]) -> NDArray[np.float64]:
-    """Return the last round's aggregate from all models, as if no step had been rounded (AGG-41, AGG-42).
+    """Estimate the last round's aggregate from all public models, by undoing the server optimiser (AGG-41, AGG-42).
 
-    For adaptive optimisers it is the last step itself, which has about the direction of the aggregate.
+    The moment is rebuilt round by round, as if no step had been rounded. For adaptive optimisers the estimate is the
+    last step itself, which has about the direction of the aggregate.
     """
     optimizer = build_optimizer(genesis.params.optimizer)
     beta = optimizer.momentum
 
     moment = np.zeros(len(models[0]))
-    change = moment
+    aggregate = moment
     for before, after in itertools.pairwise(models):
         step = after.astype(np.float64) - before
         if not step.any():  # the block accepted nothing, and the moment stayed
             continue
 
         if optimizer.name == "momentum":
-            change = step / optimizer.learning_rate - beta * moment
+            aggregate = step / optimizer.learning_rate - beta * moment
         elif optimizer.name == "nesterov":
-            change = (step / optimizer.learning_rate - beta * beta * moment) / (1 + beta)
+            aggregate = (step / optimizer.learning_rate - beta * beta * moment) / (1 + beta)
         else:
-            change = step
-        moment = beta * moment + change
-    return change
+            aggregate = step
+        moment = beta * moment + aggregate
+    return aggregate
 
 
 def list_changes(
     genesis: Genesis, holdings: PartyView, training: TrainSettings, last: PublicRound
 ) -> list[KnownChange]:
-    """Return the updates that a party can decrypt, and the change of the public model without them.
+    """Return the changes of the model that a party knows in the last round.
 
-    Updates with an older base than the last block's parent are ignored.
+    Each update that the party can decrypt is one change, unless its base is older than the last block's parent. One
+    more change is the weighted mean of all updates that it cannot decrypt: the change of the public model, minus the
+    weighted updates that it can.
     """
     engine = UpdateEngine(genesis, holdings.reader)
-    weights = {item.update: item.share / WEIGHT_ONE for item in last.block.body.decisions if item.share}
+    weights = {decision.update: decision.share / WEIGHT_ONE for decision in last.block.body.decisions if decision.share}
 
-    known = []
-    rest = last.after - last.before
-    hidden = []
+    known_changes = []
+    unexplained_change = last.after - last.before
+    unreadable_headers = []
     for decision, header in zip(last.block.body.decisions, last.block.body.headers, strict=True):
         update = _read_update(engine, holdings, decision.update, last.opened)
         if update is None:
             if decision.update in weights:
-                hidden.append(header)
+                unreadable_headers.append(header)
             continue
 
-        rest = rest - np.float32(weights.get(decision.update, 0)) * update
+        unexplained_change = unexplained_change - np.float32(weights.get(decision.update, 0)) * update
         if header.base_height == last.block.height - 1:
-            known.append(_describe([header], last.before, update, training))
+            known_changes.append(_build_known_change([header], last.before, update, training))
 
-    if hidden:
-        share = sum(weights[header.update_id] for header in hidden)
-        known.append(_describe(hidden, last.before, rest / np.float32(share), training))
-    return known
+    if unreadable_headers:
+        unreadable_share = sum(weights[header.update_id] for header in unreadable_headers)
+        known_changes.append(
+            _build_known_change(
+                unreadable_headers, last.before, unexplained_change / np.float32(unreadable_share), training
+            )
+        )
+    return known_changes
 
 
 def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opened: ChainState) -> Vector | None:
@@ -164,7 +175,9 @@ def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes, opene
         return None
 
 
-def _describe(headers: list[UpdateHeader], base: Vector, difference: Vector, training: TrainSettings) -> KnownChange:
+def _build_known_change(
+    headers: list[UpdateHeader], base: Vector, difference: Vector, training: TrainSettings
+) -> KnownChange:
     """Return a change with the numbers of examples and steps behind it, which follow from the public headers."""
     steps = [count_steps(header.num_examples, training) for header in headers]
     examples = [

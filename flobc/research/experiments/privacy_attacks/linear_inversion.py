@@ -71,8 +71,8 @@ def invert_linear_layer(change: ObservedChange, background: BackgroundKnowledge)
         return Reconstruction(sample[:0], sample)
 
     weights, biases = layer
-    moved = np.abs(biases) > _MIN_CHANGE
-    return Reconstruction(weights[moved] / biases[moved, None], sample)
+    has_bias_changed = np.abs(biases) > _MIN_CHANGE
+    return Reconstruction(weights[has_bias_changed] / biases[has_bias_changed, None], sample)
 
 
 def find_linear_layer(model: ModelSpec, vector: Vector, inputs: int) -> tuple[Table, Table] | None:
@@ -83,7 +83,7 @@ def find_linear_layer(model: ModelSpec, vector: Vector, inputs: int) -> tuple[Ta
     spans = {tensor.name: slice(start, stop) for tensor, start, stop in place_tensors(model.tensors)}
 
     for tensor, start, stop in place_tensors(model.tensors):
-        bias = spans.get(f"{tensor.name.removesuffix('weight')}bias")
-        if len(tensor.shape) == 2 and tensor.shape[1] == inputs and bias is not None:
-            return vector[start:stop].reshape(tensor.shape), vector[bias]
+        bias_span = spans.get(f"{tensor.name.removesuffix('weight')}bias")
+        if len(tensor.shape) == 2 and tensor.shape[1] == inputs and bias_span is not None:
+            return vector[start:stop].reshape(tensor.shape), vector[bias_span]
     return None

@@ -17,9 +17,16 @@ from flobc.protocol.secret_sharing import combine_shares
 
 
 def remove_masks(state: ChainState, keys: Mapping[bytes, Identity], payload: Payload) -> Vector | None:
-    """Return an update from the head of ``state``, or None if these private masking keys, by member, do not open it.
+    """Try to unmask one update whose base is the head of ``state``.
 
-    The result has the shape (D,). Its running variances are never negative.
+    Args:
+        state: The state in which the update's round began.
+        keys: The private masking keys that the attacking party holds, by the member's public key.
+        payload: The masked update.
+
+    Returns:
+        The update, (D,), in which running variances are never negative. None if it is not masked, or if these keys
+        do not open it.
     """
     cohort = state.core.cohort
     header = payload.header
@@ -27,7 +34,8 @@ def remove_masks(state: ChainState, keys: Mapping[bytes, Identity], payload: Pay
         return None
 
     seeds = _find_seeds(state, cohort, keys, payload)
-    if mask_peaks(header.masking.peaks, seeds.negate())[-1]:
+    # The trainer has masked a 0 after its peaks. Only the right seeds turn this last number back into 0.
+    if mask_peaks(header.masking.peaks, seeds.negate())[-1] != 0:
         return None
 
     unmasking = Unmasking(seeds, cohort.exponents, cohort.trainers[header.trainer].levels, ())
@@ -36,7 +44,11 @@ def remove_masks(state: ChainState, keys: Mapping[bytes, Identity], payload: Pay
 
 
 def _find_seeds(state: ChainState, cohort: Cohort, keys: Mapping[bytes, Identity], payload: Payload) -> Seeds:
-    """Return the best guess of an update's seeds. Colluding validators open all their shares, whatever is listed."""
+    """Return the seeds of an update's masks, as well as ``keys`` can recover them.
+
+    The trainer's own key gives them directly. Otherwise the validators in ``keys`` open all their shares, even those
+    that the protocol would keep closed, and combine them. Too few shares give wrong seeds.
+    """
     trainer = payload.header.trainer
     if trainer in keys:
         return deal(Party(trainer, keys[trainer], state.head_digest, cohort), state.quorum).seeds

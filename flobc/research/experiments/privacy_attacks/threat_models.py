@@ -59,8 +59,10 @@ def view_from_export(chain: ObservedChain, *, readable: bool = False) -> PartyVi
 
     with closing(open_chain(path)) as export:
         payloads = {update: export.payload(update) for update in list_updates(export)}
-        held = {update: payload for update, payload in payloads.items() if payload is not None}
-        return PartyView(tuple(export.records()), held, PayloadReader(export.genesis, export.keys, export.secrets))
+        exported_payloads = {update: payload for update, payload in payloads.items() if payload is not None}
+        return PartyView(
+            tuple(export.records()), exported_payloads, PayloadReader(export.genesis, export.keys, export.secrets)
+        )
 
 
 def list_updates(reader: ChainReader) -> list[bytes]:
@@ -72,23 +74,28 @@ def list_updates(reader: ChainReader) -> list[bytes]:
 def view_from_topics(
     chain: ObservedChain, keys: Sequence[Identity] = (), secrets: Mapping[bytes, bytes] | None = None
 ) -> PartyView:
-    """Return what Kafka stores: every record of the log and of the updates topic. ``keys`` and ``secrets`` are extra.
+    """Return what a reader of Kafka holds: every record of the log and of the updates topic.
 
     The payloads are put together from the records, as a validator does it.
+
+    Args:
+        chain: The finished chain.
+        keys: The keys of the validators that this party controls.
+        secrets: The secrets of encrypted updates that this party knows, by update id.
     """
     reader = chain.open()
     assembler = Assembler(lambda _: True)
 
     payloads = {}
     for update in list_updates(reader):
-        sent = reader.payload(update)
-        if sent is None:
+        sent_payload = reader.payload(update)
+        if sent_payload is None:
             continue
-        for data in build_records(sent):
+        for data in build_records(sent_payload):
             record = read_record(data)
-            whole = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
-            if whole is not None:
-                payloads[compute_update_id(whole.header)] = whole
+            assembled_payload = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
+            if assembled_payload is not None:
+                payloads[compute_update_id(assembled_payload.header)] = assembled_payload
 
     payload_reader = PayloadReader(reader.genesis, keys, secrets)
     return PartyView(tuple(reader.records()), payloads, payload_reader, _derive_masking_keys(keys))
@@ -101,13 +108,13 @@ def _derive_masking_keys(members: Iterable[Identity]) -> dict[bytes, Identity]:
 def view_from_trainer(chain: ObservedChain) -> PartyView:
     """Return what the last trainer holds: the topics, and the secrets of its own updates."""
     trainer = chain.prepared.trainers[-1]
-    everything = view_from_topics(chain, chain.prepared.validators)
+    full_view = view_from_topics(chain, chain.prepared.validators)
 
     secrets = {}
-    for update, payload in everything.payloads.items():
+    for update, payload in full_view.payloads.items():
         is_own = payload.header.trainer == trainer.public_key
         if is_own and chain.prepared.genesis.params.payloads != "open":
-            secrets[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
+            secrets[update] = full_view.reader.find_secret(payload)  # the trainer has made this secret itself
 
     return replace(view_from_topics(chain, secrets=secrets), masking_keys=_derive_masking_keys([trainer]))
 

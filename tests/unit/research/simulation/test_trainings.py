@@ -116,7 +116,7 @@ def test_an_unwanted_training_is_not_computed(simulation: Simulation) -> None:
 
 
 def test_passes_and_blocks_are_bounded(simulation: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trainings, "MAX_PASS", 4)
+    monkeypatch.setattr(trainings, "MAX_PASS_MODELS", 4)
     monkeypatch.setattr(trainings, "MAX_BLOCK_FLOATS", 0)
     simulation.pool = TrainingPool(simulation.pool._engine, simulation.clock)
     for number in range(10):
@@ -127,7 +127,7 @@ def test_passes_and_blocks_are_bounded(simulation: Simulation, monkeypatch: pyte
 
 
 def test_shards_of_equal_size_are_trained_together(simulation: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trainings, "MAX_PASS", 2)
+    monkeypatch.setattr(trainings, "MAX_PASS_MODELS", 2)
     seen: list[set[int]] = []
     train_many = simulation.task.train_many
 
