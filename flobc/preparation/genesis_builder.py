@@ -223,7 +223,7 @@ def build_genesis(
         UsageError: If the settings do not fit the model, or the model is too large.
     """
     if has_capability(task, DataDependentTask):
-        task.set_data_source(find_source(settings.data_directory, settings.seed))
+        task.describe_with(find_source(settings.data_directory, settings.seed))
     _validate_size(task)
     if settings.params.privacy.noise:
         require_gradients(task)
@@ -297,7 +297,7 @@ def rehearse_export(task: Task, name: str, model: ModelSpec, source: DataSource)
 def _import_task(name: str, source: DataSource) -> Task:
     task = get_task(name)
     if has_capability(task, DataDependentTask):
-        task.set_data_source(source)
+        task.describe_with(source)
     return task
 
 

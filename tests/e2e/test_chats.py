@@ -94,7 +94,7 @@ def test_invalid_tokenizer_template_or_adapter_configuration(base):
     genesis = verify_model(Path("out")).genesis
     elsewhere = get_task(TASK)
     other = get_task(TASK)
-    elsewhere.set_data_source(DataSource(shutil.copytree(base, base.parent / "no-data" / "base").parent))
+    elsewhere.describe_with(DataSource(shutil.copytree(base, base.parent / "no-data" / "base").parent))
     validate_same_model(elsewhere, genesis)
     (base / "chat_template.jinja").write_text(f"please {TEMPLATE}")
     with pytest.raises(UsageError, match=r"chat_template\.jinja is not that of the chain"):

@@ -138,7 +138,7 @@ def test_a_party_with_only_the_schema_describes_the_same_model():
     with_data = get_task(name).model_info()
     Path("topics.csv").unlink()
     task = get_task(name)
-    task.set_data_source(DataSource())
+    task.describe_with(DataSource())
     assert task.model_info() == with_data
     with pytest.raises(UsageError, match="needs a pretrained model"):
         get_task("data:topics.csv?schema=s.json").model_info()

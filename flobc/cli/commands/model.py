@@ -215,7 +215,7 @@ def load_task_and_data(
         task = get_agreed_task(genesis.task, genesis.code, is_own=source is not None)
         restore_encoding(root, task)
         if has_capability(task, DataDependentTask):
-            task.set_data_source(source or DataSource(get_data_directory()))
+            task.describe_with(source or DataSource(get_data_directory()))
 
         if task.name == genesis.name:
             # First the data, because the task would otherwise load it once more to describe its model.
@@ -309,7 +309,7 @@ def evaluate(
     task = get_agreed_task(reader.genesis.task, reader.genesis.code, is_own=run_source is not None)
     restore_encoding(given, task)
     if has_capability(task, DataDependentTask):
-        task.set_data_source(source)
+        task.describe_with(source)
 
     if data is None:
         splits = _load_splits(reader.genesis, task, source)

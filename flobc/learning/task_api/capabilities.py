@@ -82,8 +82,8 @@ class LoopDeclaringTask(Protocol):
 class DataDependentTask(Protocol):
     """A task whose model can only be described with examples."""
 
-    def set_data_source(self, source: DataSource) -> None:
-        """Set the data source. This is called before ``model_info``, which may need some examples.
+    def describe_with(self, source: DataSource) -> None:
+        """Store the data source with which ``model_info`` will describe the model. This is called before it.
 
         Args:
             source: Where the task finds these examples.
@@ -592,6 +592,6 @@ def validate_capabilities(task: object) -> None:
     Raises:
         UsageError: It has only a part of one, or computes feedback without keeping a state.
     """
-    found = [kind for kind in CAPABILITIES if has_capability(task, kind)]
-    if FeedbackTask in found and StatefulTask not in found:
+    task_capabilities = [kind for kind in CAPABILITIES if has_capability(task, kind)]
+    if FeedbackTask in task_capabilities and StatefulTask not in task_capabilities:
         raise UsageError(f"The task {getattr(task, 'name', '')} computes feedback, but lacks train_with_state; add it.")

@@ -30,7 +30,7 @@ def build_first_model(arguments: Sequence[str]) -> None:
     seed = int(arguments[2])
     task = get_agreed_task(genesis.task, genesis.code)
     if has_capability(task, DataDependentTask):
-        task.set_data_source(find_source(get_data_directory(), seed))
+        task.describe_with(find_source(get_data_directory(), seed))
     first = compute_first_model(task, genesis.model, seed)
 
     if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:

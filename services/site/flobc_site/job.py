@@ -318,7 +318,7 @@ class Job:
         _use_device(hardware)
         task = get_agreed_task(self._genesis.task, self._genesis.code)
         if has_capability(task, DataDependentTask):
-            task.set_data_source(find_source(self.find_data(part), self._proposal.seed))
+            task.describe_with(find_source(self.find_data(part), self._proposal.seed))
         assign_node(task, role, 0, hardware["FLOBC_LAUNCHER"])
         return task
 

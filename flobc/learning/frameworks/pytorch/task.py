@@ -250,7 +250,7 @@ class TorchTask:
         """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
         return self.has_own_loop
 
-    def set_data_source(self, source: DataSource) -> None:
+    def describe_with(self, source: DataSource) -> None:
         """Set the data source for ``model_info``, which from now on fails if it needs examples and finds none.
 
         Args:

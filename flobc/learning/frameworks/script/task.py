@@ -180,8 +180,8 @@ class ScriptTask:
             )
         return notes
 
-    def set_data_source(self, source: DataSource) -> None:
-        """Set the data, without which a script cannot start."""
+    def describe_with(self, source: DataSource) -> None:
+        """Store the data source, without which the script cannot start and so cannot describe its model."""
         self._source = source
 
     def load(self, source: DataSource) -> Splits:
