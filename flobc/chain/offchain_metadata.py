@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -56,10 +56,8 @@ def find_annotations(path: Path) -> Annotations:
     # Settings name trainers by number, but annotations need their public keys.
     if sites:
         keys_by_index = {index: site.trainer for index, site in enumerate(sites)}
-    elif is_system:  # a system's keys do not follow from the seed, but its genesis names the trainers by number
-        keys_by_name = {name: key for key, name in genesis.names.items()}
-        names = {index: name_by_number("trainer", index) for index in unusual_indices}
-        keys_by_index = {index: keys_by_name[name] for index, name in names.items() if name in keys_by_name}
+    elif is_system:  # a system's keys do not follow from the seed
+        keys_by_index = _find_numbered_trainers(genesis.names, unusual_indices)
     else:
         keys_by_index = {
             index: derive_identity(settings.seed, "trainer", index).public_key for index in unusual_indices
@@ -74,6 +72,13 @@ def find_annotations(path: Path) -> Annotations:
         for index in sorted(unusual_indices & keys_by_index.keys())
     }
     return Annotations(genesis.names, attacks, rounds=find_last_height(path), sites=sites, experiment=experiment)
+
+
+def _find_numbered_trainers(names_by_key: Mapping[bytes, str], indices: Iterable[int]) -> dict[int, bytes]:
+    """Return the public key of each of these trainers by its number, if a node has the name for that number."""
+    keys_by_name = {name: key for key, name in names_by_key.items()}
+    names = {index: name_by_number("trainer", index) for index in indices}
+    return {index: keys_by_name[name] for index, name in names.items() if name in keys_by_name}
 
 
 def _describe_behaviour(attack: str | None, slowdown: float | None) -> str:

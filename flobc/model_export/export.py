@@ -172,7 +172,7 @@ def export_folder(
     block, model = _load_model(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, task)
 
-    # Measure first, because saving frees the task's base model.
+    # Measure first, because saving frees the task's base model. A text instead of results says why there are none.
     results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
     if task is not None and isinstance(splits, Splits):
         validate_same_model(task, reader.genesis)
@@ -188,6 +188,7 @@ def export_folder(
         if study is not None and reader.study_proof is not None:
             write_study(study, reader.study_proof, temporary_folder)
 
+        # The model's library may have written its own card, which becomes a part of ours.
         card_file = temporary_folder / CARD
         library_card = card_file.read_text(encoding="utf-8") if card_file.exists() else ""
         write_atomically(card_file, [build_card(reader, manifest, results, library_card, sites).encode()])

@@ -1148,6 +1148,7 @@ def split_table(
     label_name = data_options.label or "label"
 
     # Rows with a word such as "unknown" stay, because a schema may make it a class.
+    # To keep them, every text in a column of classes is passed as a class.
     is_number = not guess_label(whole, label_name).classes
     table, _ = drop_unlabelled(whole, Label(label_name, () if is_number else tuple(set(whole.columns[label_name]))))
     labels = TableEncoding(Label(label_name) if is_number else recognise_label(table, label_name), ()).encode_labels(
@@ -1335,6 +1336,7 @@ def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: Data
     model_encoding = data_options.encoding
     if model_encoding is not None and not model_encoding.get("pictures"):
         raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
+    # The size 0 means that the user gave no --image-size.
     if model_encoding is not None and data_options.size not in (0, model_encoding["shape"][-1]):
         raise DataError(
             f"The model was trained on images of {model_encoding['shape'][-1]} pixels; leave out --image-size."
@@ -1366,6 +1368,7 @@ def _load_pictures(path: Path, pictures: Sequence[ImageFile], data_options: Data
             "scale"
         ]
 
+    # A pretrained model brings its own conversion of images. For any other model, the pixels are standardised here.
     inputs = pretrained_images.open_images(pictures, data_options.encode_picture or standardise)
     encoding: dict[str, Any] = {"format": ARRAYS, "shape": list(inputs.row_shape)}
     if data_options.encode_picture is None:
