@@ -78,10 +78,10 @@ def check_model(values: npt.NDArray[np.floating[Any]], layout: Layout) -> Float3
     with np.errstate(over="ignore"):
         model = values.astype(np.float32)
 
-    outside = ~(np.abs(model) < LARGEST)  # unlike >=, this also finds NaN
-    outside[layout.signed :] |= model[layout.signed :] < 0
-    if outside.any():
-        first = int(np.argmax(outside))
+    is_invalid = ~(np.abs(model) < LARGEST)  # unlike >=, this also finds NaN
+    is_invalid[layout.signed :] |= model[layout.signed :] < 0
+    if is_invalid.any():
+        first = int(np.argmax(is_invalid))
         raise LocalProtocolError(
             "AGG-1", "finite values, and variances of at least 0", f"{model[first]:g} at coordinate {first}"
         )
@@ -222,6 +222,7 @@ def _add_scaled(model: Float32s, update: Float32s, scale: np.float32, out: Float
 
 @kernel
 def _has_fault(values: Float32s) -> int:
+    """Return 1 if a value is not finite, too large or subnormal, and otherwise 0."""
     faults = np.int32(0)
     largest = np.float32(LARGEST)
     minimum = np.float32(SMALLEST)
@@ -393,16 +394,17 @@ class UpdateRows:
                     return
 
             arrays = self.source.read(index, self.positions)
-            trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
+            # Shift each address back by ``start`` float32 numbers, so that kernels index by the model's coordinates.
+            trained_addresses = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
 
-            statistics = trained
+            statistics_addresses = trained_addresses
             border = self.layout.find_border(start, stop)
             if self.clips_statistics and arrays and border < stop:
                 clipped = _winsorise(np.stack([array[border - start :] for array in arrays]))
-                statistics = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border
+                statistics_addresses = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border
 
             # An address does not keep its array alive, so the work must end before this function returns.
-            work(start, stop, Addresses(trained, statistics))
+            work(start, stop, Addresses(trained_addresses, statistics_addresses))
 
         for_each(range(len(self.source.parts)), read)
 

@@ -32,7 +32,11 @@ logger = logging.getLogger(__name__)
 
 @functools.cache
 def open_kernel_cache() -> Path | None:
-    """Return the folder after checking its files, or None if it cannot be written."""
+    """Return the folder for compiled kernels, or None if it cannot be written.
+
+    The folder's name depends on this package's source code. It is created if needed, and damaged files are removed, now
+    and again when the process exits.
+    """
     sources = b"".join(path.read_bytes() for path in sorted(Path(__file__).parent.rglob("*.py")))
     name = Path("kernels", hashlib.sha256(sources).hexdigest()[:16])
 
@@ -75,21 +79,26 @@ def _check_files(folder: Path) -> None:
     The other kernels stay, because a file also differs if two processes have compiled its kernel at the same time.
     """
     try:
-        recorded = json.loads((folder / _CHECKSUMS).read_bytes())
+        recorded_checksums = json.loads((folder / _CHECKSUMS).read_bytes())
     except (FileNotFoundError, ValueError):
-        recorded = None
-    actual = _compute_checksums(folder)  # after the list, so that no file is older than its entry
+        recorded_checksums = None
+    # The files are read after the recorded checksums, so that no file is older than its entry.
+    actual_checksums = _compute_checksums(folder)
 
-    # Without a list, no file can be trusted.
-    changed = _find_changed(recorded, actual) if isinstance(recorded, dict) else set(map(_get_kernel, actual))
-    for name in list(actual):
-        if _get_kernel(name) in changed:
+    # Without recorded checksums, no file can be trusted.
+    changed_kernels = (
+        _find_changed(recorded_checksums, actual_checksums)
+        if isinstance(recorded_checksums, dict)
+        else set(map(_get_kernel, actual_checksums))
+    )
+    for name in list(actual_checksums):
+        if _get_kernel(name) in changed_kernels:
             (folder / name).unlink(missing_ok=True)
-            del actual[name]
+            del actual_checksums[name]
 
-    # Other processes may read the list meanwhile, so it is replaced in one step.
+    # Other processes may read the checksums meanwhile, so their file is replaced in one step.
     with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:
-        json.dump(actual, file)
+        json.dump(actual_checksums, file)
     Path(file.name).replace(folder / _CHECKSUMS)
 
 

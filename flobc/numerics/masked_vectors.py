@@ -92,21 +92,21 @@ class MaskedCoding:
             noise: Decides whether each number is rounded up or down.
         """
         chunks = [bytearray(size_bytes) for size_bytes in self.chunk_bytes]
-        largest = [0.0] * len(self.ends)
-        clipped = 0
+        largest_magnitudes = [0.0] * len(self.ends)
+        num_clipped = 0
 
         for index, chunk in enumerate(chunks):
             for piece in self._list_pieces(index, chunk):
                 values = update[piece.coordinates]
                 bound = 2.0 ** exponents[piece.segment]
                 magnitude = max(float(values.max()), -float(values.min()))
-                largest[piece.segment] = max(largest[piece.segment], magnitude)
+                largest_magnitudes[piece.segment] = max(largest_magnitudes[piece.segment], magnitude)
 
                 if magnitude > bound:
-                    clipped += int(np.count_nonzero(np.abs(values) > bound))
+                    num_clipped += int(np.count_nonzero(np.abs(values) > bound))
                     values = values.clip(-bound, bound)
                 _round(values, bound, levels << piece.extra_bits, noise, piece.integers)
-        return Quantized(chunks, largest, clipped)
+        return Quantized(chunks, largest_magnitudes, num_clipped)
 
     def add(self, index: int, total: bytearray, other: bytes | bytearray, sign: int = 1) -> None:
         """Add the integers of ``other`` to those of chunk ``index`` in ``total``, or subtract them, with wrapping."""
@@ -126,11 +126,11 @@ class MaskedCoding:
         """
         for piece in self._list_pieces(index, total):
             unit = math.ldexp(factor, exponents[piece.segment] - piece.extra_bits)
-            moved = piece.integers * np.float64(unit)
-            moved += model[piece.coordinates]
+            new_values = piece.integers * np.float64(unit)
+            new_values += model[piece.coordinates]
 
             is_variance = piece.coordinates.start >= self.layout.signed
-            rounded = moved.clip(0 if is_variance else -LARGEST, LARGEST, out=moved).astype(np.float32)
+            rounded = new_values.clip(0 if is_variance else -LARGEST, LARGEST, out=new_values).astype(np.float32)
             rounded[np.abs(rounded) < SMALLEST] = 0
             model[piece.coordinates] = rounded
 
@@ -145,6 +145,7 @@ class MaskedCoding:
         return data[:border].view("<i2"), data[border:].view("<i4")
 
     def _list_pieces(self, index: int, chunk: bytearray) -> Iterator[_Piece]:
+        """Yield the part of chunk ``index`` that each segment covers, with a writable view of its integers."""
         first, stop = self._bounds[index]
         border = first + self._count_trained(index)
         trained, statistics = self._view(index, chunk)

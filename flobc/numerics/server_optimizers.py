@@ -71,29 +71,30 @@ def apply_optimizer(
     Raises:
         LocalProtocolError: An array has another shape, or the number of moments is wrong.
     """
-    count = MOMENTS[optimizer.name]
-    if not count:
+    num_moments = MOMENTS[optimizer.name]
+    if not num_moments:
         return Moments()
 
-    if len(moments.vectors) != (count if moments.steps else 0):
+    if len(moments.vectors) != (num_moments if moments.steps else 0):
         actual = f"{len(moments.vectors)} after {moments.steps} steps"
-        raise LocalProtocolError("AGG-44", f"{count} moments after the first step", actual)
+        raise LocalProtocolError("AGG-44", f"{num_moments} moments after the first step", actual)
     checked(model, np.float32, layout.size, "model")
     parent = checked(parent, np.float32, layout.size, "parent")
-    old = [checked(vector, np.float32, layout.size, "moment") for vector in moments.vectors]
+    old_moments = [checked(vector, np.float32, layout.size, "moment") for vector in moments.vectors]
 
     steps = moments.steps + 1
     factors = _compute_factors(optimizer, steps)
-    new = tuple(np.zeros(layout.size, np.float32) for _ in range(count))
-    if count == 2 and not old and optimizer.formula == "reddi":  # in the paper, the second moment starts at tau^2
-        new[1][: layout.trained] = np.float32(optimizer.tau * optimizer.tau)
+    new_moments = tuple(np.zeros(layout.size, np.float32) for _ in range(num_moments))
+    is_first_adaptive_step = num_moments == 2 and not old_moments
+    if is_first_adaptive_step and optimizer.formula == "reddi":  # in the paper, the second moment starts at tau^2
+        new_moments[1][: layout.trained] = np.float32(optimizer.tau * optimizer.tau)
 
     def step(start: int, stop: int) -> None:
-        parts = [vector[start:stop] for vector in new]
-        for part, vector in zip(parts, old, strict=False):  # there are no old moments before the first step
+        parts = [vector[start:stop] for vector in new_moments]
+        for part, vector in zip(parts, old_moments, strict=False):  # there are no old moments before the first step
             part[:] = vector[start:stop]
 
-        if count == 1:
+        if num_moments == 1:
             is_nesterov = int(optimizer.name == "nesterov")
             _step_with_momentum(parent[start:stop], model[start:stop], parts[0], factors, is_nesterov)
         else:
@@ -101,7 +102,7 @@ def apply_optimizer(
             _step_adaptively(parent[start:stop], model[start:stop], (parts[0], parts[1]), factors, is_yogi)
 
     for_each_range(layout.trained, step)
-    return Moments(steps, new)
+    return Moments(steps, new_moments)
 
 
 _Factors = tuple[float, float, float, float]
@@ -143,7 +144,11 @@ def _round(value: float) -> np.float32:
 
 @kernel
 def _step_with_momentum(parent: Float32s, model: Float32s, first: Float32s, factors: _Factors, nesterov: int) -> None:
-    """Update ``model`` and its moment in place (AGG-41, AGG-42)."""
+    """Take a step with momentum, and update ``model`` and the moment ``first`` in place (AGG-41, AGG-42).
+
+    With ``change = model - parent``, the moment becomes ``beta * moment + change``. The model moves from the parent by
+    the learning rate times the moment, or times ``change + beta * moment`` if ``nesterov`` is 1.
+    """
     rate, beta, _, _ = factors
     for i in range(len(model)):
         start = np.float64(parent[i])
@@ -158,7 +163,11 @@ def _step_with_momentum(parent: Float32s, model: Float32s, first: Float32s, fact
 def _step_adaptively(
     parent: Float32s, model: Float32s, moments: tuple[Float32s, Float32s], factors: _Factors, yogi: int
 ) -> None:
-    """Update ``model`` and its two moments in place (AGG-43)."""
+    """Take a step of Adam, or of Yogi if ``yogi`` is 1, and update ``model`` and its two moments in place (AGG-43).
+
+    The first moment follows ``change = model - parent``, and the second its square. The new model is
+    ``parent + rate * first / (sqrt(second) + tau)``.
+    """
     first, second = moments
     rate, beta1, beta2, tau = factors
     for i in range(len(model)):
@@ -166,12 +175,12 @@ def _step_adaptively(
         change = np.float64(model[i]) - start
 
         square = change * change
-        old = np.float64(second[i])
-        added = (1.0 - beta2) * square
+        old_second = np.float64(second[i])
+        increment = (1.0 - beta2) * square
         if not yogi:
-            second[i] = _round(beta2 * old + added)
-        elif old != square:
-            second[i] = _round(old - added if old > square else old + added)
+            second[i] = _round(beta2 * old_second + increment)
+        elif old_second != square:
+            second[i] = _round(old_second - increment if old_second > square else old_second + increment)
 
         first[i] = _round(beta1 * np.float64(first[i]) + (1.0 - beta1) * change)
         model[i] = _round(start + rate * np.float64(first[i]) / (np.sqrt(np.float64(second[i])) + tau))

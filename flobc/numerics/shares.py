@@ -106,16 +106,17 @@ def are_shares_possible(
     if not traits.reweighs:
         return shares == expected
 
-    # The rule may leave out any update that it was given. No other update can have a share.
-    selected = 0
-    for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
-        is_given = before in ("used", "shortened", "undisclosed")
-        if is_given and treatment == (traits.treatment or before):
-            selected += 1
-        elif value or treatment != ("left_out" if is_given else before):
+    # The norms do not say which updates such a rule keeps. So check only that each update that reached the rule was
+    # kept or left out, and that only kept ones have a share.
+    num_selected = 0
+    for initial_treatment, treatment, share in zip(expected.treatments, shares.treatments, shares.values, strict=True):
+        has_reached_rule = initial_treatment in ("used", "shortened", "undisclosed")
+        if has_reached_rule and treatment == (traits.treatment or initial_treatment):
+            num_selected += 1
+        elif share or treatment != ("left_out" if has_reached_rule else initial_treatment):
             return False
 
-    if traits.selects and selected != count_selected(deduct_far(rule, weights, mixture.weights), mixture.weights):
+    if traits.selects and num_selected != count_selected(deduct_far(rule, weights, mixture.weights), mixture.weights):
         return False
     return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
 
@@ -123,7 +124,10 @@ def are_shares_possible(
 def mix_by_norms(
     rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int], clips: Sequence[int] | None
 ) -> Mixture:
-    """Do the part of a rule that needs only the updates' norms.
+    """Return the updates' weights, discounts and treatments after the part of a rule that needs only their norms.
+
+    A rule that compares updates first leaves out those that are far too long. A rule that clips shortens all updates to
+    the median norm, by lowering their discounts.
 
     Args:
         rule: The chain's aggregation rule. With too few updates, the result names the clipped mean instead.
@@ -136,20 +140,22 @@ def mix_by_norms(
     if clips is not None:
         factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
 
-    near = _leave_out_far(weights, factors, norms) if get_traits(rule.name).reweighs else weights
-    has_enough = _count_positive(near) >= minimum_updates(deduct_far(rule, weights, near))
-    name = rule.name if has_enough else CLIPPED_MEAN
-    traits = get_traits(name)
-    clipped = _clip(near, factors, norms) if traits.clips else factors
+    kept_weights = _leave_out_far(weights, factors, norms) if get_traits(rule.name).reweighs else weights
+    has_enough = _count_positive(kept_weights) >= minimum_updates(deduct_far(rule, weights, kept_weights))
+    rule_name = rule.name if has_enough else CLIPPED_MEAN
+    traits = get_traits(rule_name)
+    clipped_factors = _clip(kept_weights, factors, norms) if traits.clips else factors
 
-    def get_treatment(at: int) -> TreatmentName:
-        if not near[at]:
-            return "too_long" if weights[at] else "unused"
+    def get_treatment(position: int) -> TreatmentName:
+        if not kept_weights[position]:
+            return "too_long" if weights[position] else "unused"
         if traits.treatment is not None and not traits.reweighs:
             return traits.treatment
-        return "shortened" if clipped[at] < discounts[at] else "used"
+        return "shortened" if clipped_factors[position] < discounts[position] else "used"
 
-    return Mixture(name, near, clipped, [get_treatment(at) for at in range(len(weights))])
+    return Mixture(
+        rule_name, kept_weights, clipped_factors, [get_treatment(position) for position in range(len(weights))]
+    )
 
 
 def deduct_far(rule: RuleSpec, weights: Sequence[int], near: Sequence[int]) -> RuleSpec:
@@ -166,17 +172,17 @@ def _leave_out_far(weights: Sequence[int], discounts: Sequence[int], norms: Sequ
     """Return ``weights``, with 0 for each update whose norm is over ``_FAR`` times the lower median norm (AGG-31).
 
     All distances are computed in one common unit, which depends on the longest update. With such a long update, the
-    unit would be so large that all other updates would look equal. These get its weight, or an attacker could
-    shorten the step.
+    unit would be so large that all other updates would look equal. The remaining weights are scaled up to the old
+    total, or an attacker could shorten the step by being left out.
     """
     lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
     median = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
     limit = _FAR * median if median else max(lengths, default=0)
-    near = [weight if length <= limit else 0 for weight, length in zip(weights, lengths, strict=True)]
+    kept_weights = [weight if length <= limit else 0 for weight, length in zip(weights, lengths, strict=True)]
 
     mass = sum(weights)
-    near_mass = max(1, sum(near))
-    return [weight * mass // near_mass for weight in near]
+    kept_mass = max(1, sum(kept_weights))
+    return [weight * mass // kept_mass for weight in kept_weights]
 
 
 def _find_lower_median(lengths: Iterable[int]) -> int:

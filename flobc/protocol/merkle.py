@@ -113,7 +113,7 @@ def verify_inclusion(leaf: bytes, index: int, size: int, proof: Sequence[bytes],
         if last == 0:  # the proof is too long
             return False
 
-        is_right_child = node & 1 == 1
+        is_right_child = node % 2 == 1
         if is_right_child or node == last:  # the sibling is on the left
             digest = _node_hash(sibling, digest)
             while node and not node & 1:  # a last node has moved up unchanged until it met this sibling

@@ -256,7 +256,7 @@ def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Seq
     """Return the size with which each of ``standings`` counts among the ``active`` trainers (AGG-W2).
 
     By default, an agreed size counts in full. A claimed size counts at most as the lower median of all sizes, or as the
-    smallest agreed size. A size of 0 stands for none, and is replaced by this limit.
+    smallest agreed size if that is lower. A size of 0 stands for none, and is replaced by this limit.
 
     More than half of the trainers reach the lower median, so a liar never counts for more than any of these. This is
     the weight truncation of Portnoy, Tirosh and Hendler (arXiv 2004.04986).

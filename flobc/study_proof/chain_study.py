@@ -32,6 +32,7 @@ def read_study(proof: bytes, genesis: Genesis, source: str, federation_id: bytes
     except VersionError:
         raise
     except UsageError as error:
+        # Keep the problem, and drop the message's own advice after the semicolon.
         problem = str(error).partition(";")[0].removesuffix(".")
         raise DataError(
             f"The study's proof in {source} is refused, because {problem}; get this chain's study.json from a member."
@@ -61,7 +62,7 @@ def validate_height(study: StartedStudy, height: int) -> None:
 
 
 def build_annotations(study: StartedStudy) -> Annotations:
-    """Return the names, the rounds and the summary of a study."""
+    """Return what commands show beside a study's chain: its nodes' names, its rounds, and a summary of the study."""
     proposed = study.proposed
     proposal = proposed.proposal
     members = tuple(

@@ -85,23 +85,24 @@ def decode_document(cls: type[T], data: bytes, source: str) -> T:
         VersionError: A later release wrote the file in another format.
         DataError: The file is malformed.
     """
-    name = getattr(cls, "FORMAT", None)
-    if name:
-        with suppress(ValueError, RecursionError):  # the reader below says where it is damaged
+    format_name = getattr(cls, "FORMAT", None)
+    if format_name:
+        # Check the format's version, and strip its keys. Invalid JSON is left to pydantic, which says where it fails.
+        with suppress(ValueError, RecursionError):
             values = json.loads(data)
-            read_format(name, values, source)
+            read_format(format_name, values, source)
             data = json.dumps(omit_format(values)).encode()
 
-    optional: Any = cls | None
+    optional: Any = cls | None  # pydantic takes no configuration for a bare dataclass
     try:
         value: T | None = _build_adapter(optional).validate_json(data)
         if value is None:
             raise DataError(f"{source} is empty")
         encode(value)  # checks the lengths of keys and the ranges of numbers
     except ValidationError as errors:
-        first = errors.errors()[0]
-        location = ".".join(map(str, first["loc"]))
-        raise DataError(f"{source} is damaged at {location!r} ({first['msg']})") from errors
+        first_error = errors.errors()[0]
+        location = ".".join(map(str, first_error["loc"]))
+        raise DataError(f"{source} is damaged at {location!r} ({first_error['msg']})") from errors
     except LocalProtocolError as error:
         raise DataError(f"{source} is damaged ({error})") from error
     return value

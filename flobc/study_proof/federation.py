@@ -324,22 +324,23 @@ def approve_version(identity: Identity, version: FederationVersion) -> Change:
 
 
 def validate_change(current: FederationVersion, change: Change) -> None:
-    """Check that a change follows ``current``, and that its approvals hold, however few.
+    """Check that a change follows ``current``, and that its approvals are valid. ``has_quorum`` checks their number.
 
     Raises:
         UsageError: It changes more than the cards, a card is invalid, or an approval is repeated or forged.
     """
     version = change.version
-    # Another Kafka would get every site's password, and stewards review only the cards.
+    # Only the cards may change, because stewards review only these. A changed Kafka address would send every site's
+    # password to another broker.
     is_next = version == replace(current, parent=compute_digest(current), cards=version.cards)
     require(is_next, f"a version of {current.name} does not follow the one before")
     _validate_version(version)
 
-    require(len({item.site for item in change.approvals}) == len(change.approvals), "a member approves twice")
-    approved = _encode_approved(version)
-    for item in change.approvals:
-        name = current.get_card(item.site).name
-        require(verify_signature(item.site, approved, item.signature), f"the approval of {name} is forged")
+    require(len({approval.site for approval in change.approvals}) == len(change.approvals), "a member approves twice")
+    signed_bytes = _encode_approved(version)
+    for approval in change.approvals:
+        name = current.get_card(approval.site).name
+        require(verify_signature(approval.site, signed_bytes, approval.signature), f"the approval of {name} is forged")
 
 
 def has_quorum(current: FederationVersion, change: Change) -> bool:
@@ -363,6 +364,7 @@ def validate_federation(federation: FederationFile, expected_id: bytes) -> None:
 
 
 def _validate_version(version: FederationVersion) -> None:
+    """Check a federation version's name and Kafka address, and that its cards are valid, distinct and sorted."""
     validate_names(version.name)
     security, _ = split_kafka(version.kafka)
     require(security.endswith("ssl") or not version.kafka_ca, "Kafka has an authority, but its address has no TLS")
@@ -370,8 +372,8 @@ def _validate_version(version: FederationVersion) -> None:
     require(1 <= len(version.cards) <= MAX_MEMBERS, f"a federation needs 1 to {MAX_MEMBERS} members")
     for card in version.cards:
         validate_card(card)
-    for before, card in pairwise(version.cards):
-        require(before.name < card.name, f"the member {card.name} is listed twice or out of order")
+    for previous_card, card in pairwise(version.cards):
+        require(previous_card.name < card.name, f"the member {card.name} is listed twice or out of order")
     validate_keys("sites", sorted(card.key for card in version.cards), "federation's")
 
 

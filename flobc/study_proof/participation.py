@@ -18,14 +18,17 @@ def describe_delivered(reader: ChainReader) -> str:
         FlobcError: The chain's headers cannot be read or verified.
     """
     height = choose_height(reader)
-    if not height:
+    if not height:  # height 0 is the model of the genesis
         return "the model from before the first round, because no round lowered the validators' loss"
     why = "no earlier one is better" if height == reader.height else "it is the best one"
     return f"the model of round {height} of {reader.height}, because {why} by the validators' loss"
 
 
 def list_study_facts(reader: ChainReader, annotations: Annotations) -> Iterator[tuple[str, str]]:
-    """Yield names and values for people; nothing for a chain without a study.
+    """Yield facts about a chain's study as (label, text) for display. A chain without a study yields nothing.
+
+    They say which model it delivers, which sites only measure, whether the loss rose, what is notable about each site,
+    and what the results are.
 
     Raises:
         FlobcError: The chain's blocks cannot be read or verified.
@@ -40,10 +43,10 @@ def list_study_facts(reader: ChainReader, annotations: Annotations) -> Iterator[
         yield "held out, only measuring", ", ".join(study.held_out)
 
     blocks = read_bodies(reader)
-    measured = [losses for losses in map(read_losses, blocks) if losses]
-    if measured:
-        best = min(measured, key=lambda losses: losses.median)
-        rise = describe_rise(measured[0], best, measured[-1])
+    round_losses = [losses for losses in map(read_losses, blocks) if losses]
+    if round_losses:
+        best = min(round_losses, key=lambda losses: losses.median)
+        rise = describe_rise(round_losses[0], best, round_losses[-1])
         if rise:
             yield "rising loss", rise
 

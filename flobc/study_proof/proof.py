@@ -86,38 +86,46 @@ def read_consent(study: ProposedStudy, record: BoardRecord) -> Consent:
 
 
 def describe_shortage(proposed: ProposedStudy, consents: Mapping[str, Consent]) -> str | None:
-    """Return why these consents, by site name, are too few to start the study, or None."""
+    """Return why these consents, by site name, are too few to start the study, or None if they are enough."""
     proposal = proposed.proposal
-    counted = [name for name in proposal.sites if name not in proposal.held_out]
-    missing = [name for name in counted if name not in consents]
-    sites = len(counted) - len(missing)
-    if sites < proposal.min_sites:
-        return f"the study has {sites} of the {proposal.min_sites} sites that it needs, and lacks {', '.join(missing)}"
-
-    validators = sum(consent.validator is not None for consent in consents.values())
-    if validators < proposal.min_validators:
+    counted_sites = [name for name in proposal.sites if name not in proposal.held_out]
+    missing_sites = [name for name in counted_sites if name not in consents]
+    num_consenting = len(counted_sites) - len(missing_sites)
+    if num_consenting < proposal.min_sites:
         return (
-            f"the study has {validators} of the {proposal.min_validators} validators that it needs; to validate, a "
+            f"the study has {num_consenting} of the {proposal.min_sites} sites that it needs, and lacks "
+            f"{', '.join(missing_sites)}"
+        )
+
+    num_validators = sum(consent.validator is not None for consent in consents.values())
+    if num_validators < proposal.min_validators:
+        return (
+            f"the study has {num_validators} of the {proposal.min_validators} validators that it needs; to validate, a "
             "site needs an address and enough patients, and with a privacy budget other data (validation in its policy)"
         )
     return None
 
 
 def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
-    """Return the study with its genesis (STUDY-6). No task code runs.
+    """Verify the proposer's Start record and its consents, and return the study with its genesis (STUDY-6).
+
+    No task code runs.
 
     Raises:
         UsageError: The proposer did not sign this Start, its consents are invalid or too few, or no chain can run with
             them.
     """
     start = decode_body(Start, record)
-    by_key = {item.site: read_consent(study, item) for item in start.consents}
-    require([item.site for item in start.consents] == sorted(by_key), "a consent is listed twice or out of order")
+    consents_by_key = {consent_record.site: read_consent(study, consent_record) for consent_record in start.consents}
+    require(
+        [consent_record.site for consent_record in start.consents] == sorted(consents_by_key),
+        "a consent is listed twice or out of order",
+    )
 
     is_signed = record.site == study.record.site and verify_record(record, study.record.federation)
     require(is_signed and start.study == study.id, f"{study.proposer} did not start the study with these consents")
 
-    consents = {card.name: by_key[card.key] for card in study.version.cards if card.key in by_key}
+    consents = {card.name: consents_by_key[card.key] for card in study.version.cards if card.key in consents_by_key}
     shortage = describe_shortage(study, consents)
     if shortage is not None:
         raise DataError(shortage)
@@ -131,17 +139,17 @@ def read_start(study: ProposedStudy, record: BoardRecord) -> StartedStudy:
 def _build_genesis(proposal: Proposal, consents: Mapping[str, Consent], salt: bytes) -> Genesis:
     """Return the proposal's genesis with the nodes of the sites that have consented."""
     sizes = {consent.trainer: proposal.sizes.get(name, 0) for name, consent in consents.items()}
-    differing = [consent.trainer for name, consent in consents.items() if name in proposal.known_to_differ]
-    params = set_known_to_differ(set_sizes(proposal.genesis.params, sizes), differing)
+    differing_trainers = [consent.trainer for name, consent in consents.items() if name in proposal.known_to_differ]
+    params = set_known_to_differ(set_sizes(proposal.genesis.params, sizes), differing_trainers)
 
-    training = {name: consents[name] for name in proposal.trainers if name in consents}
+    training_consents = {name: consents[name] for name in proposal.trainers if name in consents}
     return replace(
         proposal.genesis,
         salt=salt,
         params=params,
-        trainers=tuple(sorted(consent.trainer for consent in training.values())),
+        trainers=tuple(sorted(consent.trainer for consent in training_consents.values())),
         validators=tuple(sorted(consent.validator for consent in consents.values() if consent.validator)),
-        names={key: name for name, consent in training.items() for key in consent.node_keys},
+        names={key: name for name, consent in training_consents.items() for key in consent.node_keys},
     )
 
 

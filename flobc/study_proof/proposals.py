@@ -116,6 +116,7 @@ def _validate_readable(proposal: Proposal) -> None:
 
 
 def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
+    """Check that the invited sites are members with the data set, and can meet the minimums of sites and validators."""
     sites = proposal.sites
     require(list(sites) == sorted(set(sites)), "the invited sites must be distinct and sorted")
     cards = {card.name: card for card in version.cards if proposal.dataset in card.sizes}
@@ -124,18 +125,22 @@ def _validate_sites(proposal: Proposal, version: FederationVersion) -> None:
 
     held_out = proposal.held_out
     require(list(held_out) == sorted(set(held_out) & set(sites)), "held-out sites must be invited, distinct and sorted")
-    counted = len(sites) - len(held_out)
-    require(1 <= proposal.min_sites <= counted, f"the minimum of sites must be from 1 to the {counted} invited")
-
-    fewest = 1 if proposal.rounds else 0
-    reachable = sum(bool(cards[name].address) for name in proposal.trainers)
+    num_counted_sites = len(sites) - len(held_out)
     require(
-        fewest <= proposal.min_validators <= reachable,
-        f"the minimum of validators must be from 1 to the {reachable} with an address",
+        1 <= proposal.min_sites <= num_counted_sites,
+        f"the minimum of sites must be from 1 to the {num_counted_sites} invited",
+    )
+
+    fewest_validators = 1 if proposal.rounds else 0
+    num_with_address = sum(bool(cards[name].address) for name in proposal.trainers)
+    require(
+        fewest_validators <= proposal.min_validators <= num_with_address,
+        f"the minimum of validators must be from 1 to the {num_with_address} with an address",
     )
 
 
 def _validate_design(proposal: Proposal) -> None:
+    """Check that the study's rounds, its series of held-out sites and its earlier model fit its other terms."""
     genesis = proposal.genesis
     needs_rounds = proposal.held_out or proposal.compare_alone or proposal.keep_updates or genesis.params.privacy.noise
     require(proposal.rounds or not needs_rounds, "the study has terms of a training, but no rounds")
@@ -144,11 +149,13 @@ def _validate_design(proposal: Proposal) -> None:
         is_fold = len(proposal.held_out) == 1 and proposal.name == name_fold(proposal.series, proposal.held_out[0])
         require(is_fold, "a study of a series holds out one site, and has the name of both")
 
-    start = proposal.start
-    if start is not None:
-        if start.study:
-            validate_names(start.study)
-        require(len(start.vector) in (0, 4 * genesis.model.size), "the earlier model has another size than the study's")
+    earlier_model = proposal.start
+    if earlier_model is not None:
+        if earlier_model.study:
+            validate_names(earlier_model.study)
+        # The vector is float32, or empty if the model does not fit into a record.
+        model_bytes = 4 * genesis.model.size
+        require(len(earlier_model.vector) in (0, model_bytes), "the earlier model has another size than the study's")
 
 
 def name_fold(series: str, held_out: str) -> str:
@@ -157,21 +164,26 @@ def name_fold(series: str, held_out: str) -> str:
 
 
 def _validate_agreements(proposal: Proposal) -> None:
+    """Check the agreed sizes and the sites that are known to differ: both must train, and the params must use them."""
     params = proposal.genesis.params
     require(proposal.sizes.keys() <= set(proposal.trainers), "only invited sites that train can have an agreed size")
     require(all(proposal.sizes.values()), "an agreed size cannot be 0")
     require(not proposal.sizes or params.weights.weight_by == "examples", "agreed sizes need --weight-by examples")
 
-    differing = proposal.known_to_differ
-    require(set(differing) <= set(proposal.trainers), "only invited sites that train can be known to differ")
-    require(list(differing) == sorted(set(differing)), "the sites that are known to differ must be distinct and sorted")
+    differing_sites = proposal.known_to_differ
+    require(set(differing_sites) <= set(proposal.trainers), "only invited sites that train can be known to differ")
     require(
-        not differing or is_trust_by_evidence(params),
+        list(differing_sites) == sorted(set(differing_sites)),
+        "the sites that are known to differ must be distinct and sorted",
+    )
+    require(
+        not differing_sites or is_trust_by_evidence(params),
         "sites can be known to differ only with --scoring joint and --trust penalty",
     )
 
 
 def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
+    """Check that the proposal's genesis admits only sites that consent, and gives a valid chain once they have."""
     genesis = proposal.genesis
     params = genesis.params
 
@@ -183,15 +195,15 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     require(not list_plugin_rules(params), "a study cannot have plug-in rules, because stewards would not see them")
 
     # The nodes' keys are not known yet, so the genesis is checked with stand-ins.
-    invited = {card.name: card.key for card in version.cards if card.name in proposal.sites}
-    sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
-    trainers = tuple(sorted(invited.values()))
-    validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=_ANY_VALIDATORS))
+    invited_keys = {card.name: card.key for card in version.cards if card.name in proposal.sites}
+    sized_params = set_sizes(params, {invited_keys[name]: size for name, size in proposal.sizes.items()})
+    trainers = tuple(sorted(invited_keys.values()))
+    validate_genesis(replace(genesis, params=sized_params, trainers=trainers, validators=_ANY_VALIDATORS))
 
     require(proposal.rounds or get_protection(params) is not MASKED, "the study has secure aggregation, but no rounds")
     # Any number of validators between these two may start the study.
-    for validators in (proposal.min_validators, len(proposal.trainers)):
-        validate_protection(params, validators)
+    for num_validators in (proposal.min_validators, len(proposal.trainers)):
+        validate_protection(params, num_validators)
 
 
 def _validate_training(proposal: Proposal) -> None:
@@ -204,6 +216,7 @@ def _validate_training(proposal: Proposal) -> None:
 
 
 def _validate_files(proposal: Proposal) -> None:
+    """Check that the proposal's code is plain source files and requirements, and has the digest in its genesis."""
     files = proposal.files
     for name, content in files.items():
         require(name == PROJECT or _SOURCE.fullmatch(name), f"{name[:80]!r} is not a Python file in the study's folder")
@@ -230,19 +243,23 @@ def _is_utf8(source: bytes) -> bool:
 
 
 def _validate_task(proposal: Proposal) -> None:
+    """Check that the task reads only the study's data set, and that the proposal has the schema and code it needs."""
     task = proposal.genesis.task
     validate_paths(task)
 
-    data = find_options(proposal)
-    require(data is None or not data.start_from, "a task names no earlier model, because the proposal does")
-    expected = SCHEMA if proposal.schema else ""
-    require((data.schema if data else "") == expected, f"a proposal has a schema exactly if its task names {SCHEMA}")
-    require(data is None or data.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")
+    options = find_options(proposal)
+    require(options is None or not options.start_from, "a task names no earlier model, because the proposal does")
+    expected_schema = SCHEMA if proposal.schema else ""
+    require(
+        (options.schema if options else "") == expected_schema,
+        f"a proposal has a schema exactly if its task names {SCHEMA}",
+    )
+    require(options is None or options.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")
 
-    if data is not None and proposal.genesis.params.privacy.noise:
+    if options is not None and proposal.genesis.params.privacy.noise:
         # Otherwise one example would change the gradients of all others, and the stated epsilon would be false.
-        require(data.class_weight != BALANCED, f"a study with differential privacy cannot have {BALANCED} weights")
-        require(data.schema or is_pretrained(data.model), "a table with differential privacy needs a schema")
+        require(options.class_weight != BALANCED, f"a study with differential privacy cannot have {BALANCED} weights")
+        require(options.schema or is_pretrained(options.model), "a table with differential privacy needs a schema")
 
     kind, _, rest = task.partition(":")
     if kind == PREFIX or kind in shipped_names():
@@ -252,7 +269,10 @@ def _validate_task(proposal: Proposal) -> None:
 
 
 def _list_entries(kind: str, rest: str) -> set[str]:
-    """Return the files of the study's folder at which a task of this name can begin."""
+    """Return the files in the study's folder that could be the entry point of the task ``kind:rest``.
+
+    The result is empty if the task's name points outside of that folder.
+    """
     if kind == "flower":
         return {PROJECT} if split_flower_name(rest)[0] == "." else set()
     if kind == SCRIPT:
@@ -262,5 +282,6 @@ def _list_entries(kind: str, rest: str) -> set[str]:
     if kind.endswith(".py"):
         return {kind}
 
+    # What remains is the dotted name of a module or a package.
     path = kind.replace(".", "/")
     return {f"{path}.py", f"{path}/__init__.py"}

@@ -102,21 +102,24 @@ def describe_end(status: Status) -> str:
 
 
 def list_ends(study: StartedStudy, statuses: Mapping[str, Status]) -> Iterator[tuple[str, str]]:
-    """Yield how the sites that consented have ended, as names and values for people.
+    """Yield, as (label, text) for display, which of the consenting sites finished, left, or have no final status.
 
-    Anyone can delete a withdrawal. So only a signed status shows that a site stayed.
+    Anyone can delete the file with a site's withdrawal. So a site without a status is not assumed to have finished.
     """
-    known = {name: statuses[name] for name in study.consents if name in statuses}
-    finished = [name for name, status in known.items() if status.state == "finished"]
-    unknown = [name for name in study.consents if name not in known]
+    final_statuses = {name: statuses[name] for name in study.consents if name in statuses}
+    finished_sites = [name for name, status in final_statuses.items() if status.state == "finished"]
+    sites_without_status = [name for name in study.consents if name not in final_statuses]
 
-    if finished:
-        yield "finished", ", ".join(finished)
-    for name, status in known.items():
-        if name not in finished:
+    if finished_sites:
+        yield "finished", ", ".join(finished_sites)
+    for name, status in final_statuses.items():
+        if name not in finished_sites:
             yield "left", f"{name} {describe_end(status)}"
-    if unknown:
-        yield "end unknown", f"{', '.join(unknown)}; there is no signed status here, so a withdrawal would not show"
+    if sites_without_status:
+        yield (
+            "end unknown",
+            f"{', '.join(sites_without_status)}; there is no signed status here, so a withdrawal would not show",
+        )
 
 
 def describe_body(body: FinalBody) -> dict[str, Any]:
@@ -133,7 +136,13 @@ def _format_record(cls: type[FinalBody], record: BoardRecord) -> bytes:
 
 
 def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> BoardRecord:
-    """Return the record that a file shows. Its signature is not checked yet."""
+    """Rebuild a site's signed record from its JSON file, which is named after the site.
+
+    The signature is not checked yet.
+
+    Raises:
+        DataError: The file belongs to no member, is damaged, or differs from how this record is written.
+    """
     source = f"{path.parent.name}/{path.name}"
     card = next((card for card in study.proposed.version.cards if f"{card.name}.json" == path.name), None)
     if card is None:
@@ -151,6 +160,7 @@ def _read_record(cls: type[FinalBody], path: Path, study: StartedStudy) -> Board
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, LocalProtocolError) as error:
         raise DataError(f"{source} is damaged") from error
 
-    # Otherwise a reader could see other digits than the signed ones, as after a repeated key.
+    # The text must be exactly what this record gives. Otherwise it could show a person other values than the signed
+    # ones, for example by repeating a JSON key.
     require(content == _format_record(cls, record), f"{source} is not the signed one")
     return record

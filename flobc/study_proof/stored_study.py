@@ -37,12 +37,12 @@ def require_consented(study: StartedStudy, reader: ChainReader) -> None:
     Raises:
         VerificationError: The chain has other members or settings, or more rounds, or a block is not certified.
     """
-    start = reader.begin()
-    height = start.height
+    first_state = reader.begin()
+    height = first_state.height
     try:
         # If blocks were deleted, the state after them still has their plans, and all trainers that ever were members.
-        validate_trainers(study, (*start.core.trainers, *start.core.removed))
-        for item in start.reconfigurations:
+        validate_trainers(study, (*first_state.core.trainers, *first_state.core.removed))
+        for item in first_state.reconfigurations:
             if item.header.next_configuration is not None:
                 validate_configuration(study, item.header.next_configuration)
 

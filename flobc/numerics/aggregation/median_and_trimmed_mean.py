@@ -35,14 +35,15 @@ def sorting_network(count: int, first: int, last: int) -> Int32s:
 
     The values at other ranks stay unsorted, because comparisons that affect only them are left out.
     """
-    needed = set(range(first, last + 1))
-    kept: list[tuple[int, int]] = []
+    # Go backwards through the full network, and keep each comparison that can affect one of the wanted ranks.
+    needed_ranks = set(range(first, last + 1))
+    kept_pairs: list[tuple[int, int]] = []
     for low, high in reversed(_merge_exchange(count)):
-        if low in needed or high in needed:
-            needed |= {low, high}
-            kept.append((low, high))
+        if low in needed_ranks or high in needed_ranks:
+            needed_ranks |= {low, high}
+            kept_pairs.append((low, high))
 
-    pairs = np.array(kept[::-1], dtype=np.int32).reshape(-1, 2)
+    pairs = np.array(kept_pairs[::-1], dtype=np.int32).reshape(-1, 2)
     pairs.setflags(write=False)
     return pairs
 
@@ -142,16 +143,17 @@ def trimmed_mean_of_rows(model: Float32s, rows: UpdateRows, trim_ppm: int) -> Fl
         trim_ppm: The share of the weight that is cut off at the low end, and again at the high end. It is in millionths
             and below 500,000.
     """
-    cut = rows.mass * trim_ppm // 1_000_000
+    cut_weight = rows.mass * trim_ppm // 1_000_000
     if _suits_network(rows):
-        whole, part = divmod(cut, int(rows.weights[0]))
-        return _add_ranks_of(model, rows, first=whole, last=len(rows.weights) - 1 - whole, part=part)
+        # With equal weights, the cut drops some whole rows at each end, and a part of the next row's weight.
+        whole_rows, part = divmod(cut_weight, int(rows.weights[0]))
+        return _add_ranks_of(model, rows, first=whole_rows, last=len(rows.weights) - 1 - whole_rows, part=part)
 
     weights = _padded_weights(rows)
     scales = (weights, rows.discounts, rows.mass)
 
     def add(addresses: Int64s, target: Target) -> None:
-        _add_trimmed_mean(addresses, scales, cut, target, _make_blocks(len(weights)))
+        _add_trimmed_mean(addresses, scales, cut_weight, target, _make_blocks(len(weights)))
 
     return add_by_part(model, rows, add)
 
@@ -195,7 +197,10 @@ def _make_blocks(rows: int) -> _Blocks:
 
 @kernel
 def _gather(addresses: Int64s, discounts: Int32s, start: int, count: int, blocks: _Blocks) -> None:
-    """Fill ``blocks`` with ``count`` discounted coordinates of each row."""
+    """Read ``count`` coordinates of each row, from ``start`` on, into ``blocks`` as discounted integers.
+
+    Each coordinate gets its own unit, which follows from its largest magnitude among the rows.
+    """
     find_peaks(addresses, start, count, blocks.tile.peaks)
     find_units(blocks.tile.peaks, blocks.tile.factors, blocks.tile.units)
 
@@ -203,14 +208,14 @@ def _gather(addresses: Int64s, discounts: Int32s, start: int, count: int, blocks
         row = row_at(addresses[i], start, count)
         discount = np.int64(discounts[i])
         for first in range(0, count, _LANES):
-            into = blocks.values[first // _LANES, i]
+            integers = blocks.values[first // _LANES, i]
             factors = blocks.tile.factors[first : first + _LANES]
             width = min(_LANES, count - first)
             for j in range(width):
-                into[j] = np.int32(np.rint(row[first + j] * factors[j]))
-            if discount != DISCOUNT_ONE:
+                integers[j] = np.int32(np.rint(row[first + j] * factors[j]))
+            if discount != DISCOUNT_ONE:  # it is in units of 2^-16, and adding 2^15 rounds to the nearest integer
                 for j in range(width):
-                    into[j] = np.int32((np.int64(into[j]) * discount + 32768) >> 16)
+                    integers[j] = np.int32((np.int64(integers[j]) * discount + 32768) >> 16)
 
 
 @kernel
@@ -231,6 +236,7 @@ def _values_at(
 
 @kernel
 def _find_range(values: Int32s, lowest: Int32s, highest: Int32s) -> None:
+    """Write bounds on each coordinate's ``values`` (int32[n, lanes]) to ``lowest`` and ``highest``. They include 0."""
     for j in range(_LANES):
         lowest[j] = 0
         highest[j] = 0
@@ -243,16 +249,18 @@ def _find_range(values: Int32s, lowest: Int32s, highest: Int32s) -> None:
 
 @kernel
 def _select(values: Int32s, weights: Int32s, threshold: int, search: _Search) -> None:
-    """Find the least v in [lowest, highest] for which the values <= v have at least the weight ``threshold`` > 0.
+    """Find a weighted quantile of each coordinate by bisection, and leave it in ``search.lowest``.
 
-    Nothing overflows int32: weights sum to at most 2^20, and values are below 2^30 in magnitude.
+    The quantile is the least v in [lowest, highest] for which the values <= v have at least the weight ``threshold``,
+    which is positive. Each *lane* is one coordinate. Nothing overflows int32: weights sum to at most 2^20, and values
+    are below 2^30 in magnitude.
     """
     lowest, highest, middle, mass = search
-    wanted = np.int32(threshold)
-    none = np.int32(0)
+    needed_weight = np.int32(threshold)
+    no_weight = np.int32(0)
 
-    widest = 1
-    while widest > 0:
+    widest_interval = 1
+    while widest_interval > 0:
         for j in range(_LANES):
             middle[j] = (lowest[j] + highest[j]) >> 1
             mass[j] = 0
@@ -269,27 +277,30 @@ def _select(values: Int32s, weights: Int32s, threshold: int, search: _Search) ->
             for j in range(_LANES):
                 m = middle[j]
                 mass[j] += (
-                    (wa if a[j] <= m else none)
-                    + (wb if b[j] <= m else none)
-                    + (wc if c[j] <= m else none)
-                    + (wd if d[j] <= m else none)
+                    (wa if a[j] <= m else no_weight)
+                    + (wb if b[j] <= m else no_weight)
+                    + (wc if c[j] <= m else no_weight)
+                    + (wd if d[j] <= m else no_weight)
                 )
 
-        widest = 0
+        widest_interval = 0
         for j in range(_LANES):
-            if mass[j] >= wanted:
+            if mass[j] >= needed_weight:
                 highest[j] = middle[j]
             else:
                 lowest[j] = middle[j] + 1
-            widest = max(widest, highest[j] - lowest[j])
+            widest_interval = max(widest_interval, highest[j] - lowest[j])
 
 
 @kernel
 def _find_next(values: Int32s, weights: Int32s, search: _Search) -> None:
-    """Set ``highest`` to the least of the values above ``lowest``, and ``mass`` to the weight of the other values."""
+    """Find each coordinate's next value above ``search.lowest``, for a median that lies between two values.
+
+    That value is written to ``search.highest``, and the weight of all values up to ``lowest`` to ``search.mass``.
+    """
     lowest, highest, _, mass = search
     largest = np.int32(_LARGEST)
-    none = np.int32(0)
+    no_weight = np.int32(0)
     for j in range(_LANES):
         highest[j] = largest
         mass[j] = 0
@@ -298,41 +309,48 @@ def _find_next(values: Int32s, weights: Int32s, search: _Search) -> None:
         row = values[i]
         weight = weights[i]
         for j in range(_LANES):
-            mass[j] += weight if row[j] <= lowest[j] else none
+            mass[j] += weight if row[j] <= lowest[j] else no_weight
             highest[j] = min(highest[j], largest if row[j] <= lowest[j] else row[j])
 
 
 @kernel
 def _add_median(addresses: Int64s, scales: tuple[Int32s, Int32s, int], target: Target, blocks: _Blocks) -> None:
-    weights, discounts, mass = scales
+    """Write the model plus each coordinate's weighted median, times the total weight, to ``target``.
+
+    ``scales`` holds the rows' weights, their discounts, and the total weight in 2^-20. ``blocks`` is working memory.
+    """
+    weights, discounts, total_weight = scales
     work = blocks.work
     search = _Search(work[0], work[1], work[2], work[3])
 
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         _find_range(values, search.lowest, search.highest)
-        _select(values, weights, (mass + 1) // 2, search)
+        _select(values, weights, (total_weight + 1) // 2, search)
         _find_next(values[: len(addresses)], weights, search)
 
         for j in range(min(_LANES, target.stop - start)):
             median = np.int64(search.lowest[j])
-            if 2 * search.mass[j] == mass:
+            if 2 * search.mass[j] == total_weight:  # the weight divides evenly between two values, so take their mean
                 median = (median + search.highest[j] + 1) >> 1
-            add_step(target, start + j, float((median * mass + _HALF) >> 20), units[j])
+            add_step(target, start + j, float((median * total_weight + _HALF) >> 20), units[j])
 
 
 @kernel
 def _add_trimmed_mean(
     addresses: Int64s, scales: tuple[Int32s, Int32s, int], cut: int, target: Target, blocks: _Blocks
 ) -> None:
-    """Add the trimmed mean without sorting.
+    """Write the model plus each coordinate's trimmed mean, times the total weight, to ``target``, without sorting.
+
+    ``scales`` holds the rows' weights, their discounts, and the total weight in 2^-20. ``cut`` is the weight to cut off
+    at each end.
 
     ``bottom`` and ``top`` are the values at which the two cuts fall. Every value is clipped to this range. Now the
     weight to cut off contributes exactly ``cut * bottom`` at the lower end and ``cut * top`` at the upper end. Both are
     subtracted from the sum. Equal values need no tie-break.
     """
-    weights, discounts, mass = scales
-    kept = mass - 2 * cut
+    weights, discounts, total_weight = scales
+    kept_weight = total_weight - 2 * cut
     work = blocks.work
     totals = blocks.totals
     bottom = work[0]
@@ -351,7 +369,7 @@ def _add_trimmed_mean(
         # top is at least bottom, so its search starts there.
         for j in range(_LANES):
             top[j] = bottom[j]
-        _select(values, weights, mass - cut, _Search(top, highest, work[3], work[4]))
+        _select(values, weights, total_weight - cut, _Search(top, highest, work[3], work[4]))
 
         for j in range(_LANES):
             totals[j] = -cut * (np.int64(bottom[j]) + np.int64(top[j]))
@@ -362,32 +380,37 @@ def _add_trimmed_mean(
                 totals[j] += weight * np.int64(min(max(row[j], bottom[j]), top[j]))
 
         for j in range(min(_LANES, target.stop - start)):
-            mean = (2 * totals[j] + kept) // (2 * kept)
-            add_step(target, start + j, float((mean * mass + _HALF) >> 20), units[j])
+            mean = (2 * totals[j] + kept_weight) // (2 * kept_weight)
+            add_step(target, start + j, float((mean * total_weight + _HALF) >> 20), units[j])
 
 
 @kernel
 def _add_ranks(
     addresses: Int64s, scales: tuple[Int32s, int, int], ranks: _Ranks, target: Target, blocks: _Blocks
 ) -> None:
-    discounts, weight, mass = scales
-    pairs, first, last, part = ranks
-    kept = weight * (last - first + 1) - 2 * part
+    """Write the model plus the mean of each coordinate's values at ``ranks``, times the total weight, to ``target``.
+
+    This is the median or the trimmed mean of rows with equal weights. ``scales`` holds the rows' discounts, the weight
+    of one row, and the total weight in 2^-20. ``blocks`` is working memory.
+    """
+    discounts, weight, total_weight = scales
+    pairs, first, last, partial_weight = ranks
+    kept_weight = weight * (last - first + 1) - 2 * partial_weight
     totals = blocks.totals
 
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         exchange(values, pairs, _LANES)
 
-        low = values[first]
-        high = values[last]
+        lowest_kept = values[first]
+        highest_kept = values[last]
         for j in range(_LANES):
-            totals[j] = -part * (np.int64(low[j]) + np.int64(high[j]))
+            totals[j] = -partial_weight * (np.int64(lowest_kept[j]) + np.int64(highest_kept[j]))
         for i in range(first, last + 1):
             row = values[i]
             for j in range(_LANES):
                 totals[j] += weight * np.int64(row[j])
 
         for j in range(min(_LANES, target.stop - start)):
-            mean = np.int64(low[j]) if first == last else (2 * totals[j] + kept) // (2 * kept)
-            add_step(target, start + j, float((mean * mass + _HALF) >> 20), units[j])
+            mean = np.int64(lowest_kept[j]) if first == last else (2 * totals[j] + kept_weight) // (2 * kept_weight)
+            add_step(target, start + j, float((mean * total_weight + _HALF) >> 20), units[j])

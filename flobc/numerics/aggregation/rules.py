@@ -113,24 +113,26 @@ def apply_rule(
     Raises:
         LocalProtocolError: An array, a weight or a discount is invalid.
     """
-    for name, given in (("keys", keys), ("norms", norms)):
-        if given is not None and len(given) != len(updates):
-            raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(given)))
+    for name, values in (("keys", keys), ("norms", norms)):
+        if values is not None and len(values) != len(updates):
+            raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(values)))
     check_weights(weights, discounts, len(updates))
 
+    # First adjust weights and discounts as far as the norms alone decide. Then the rule reads the updates themselves.
     mixture = mix_by_norms(rule, weights, discounts, norms, clips)
-    arrange = partial(tabulate, layout=layout, clips_statistics=rule.clips_statistics)
-    rows = arrange(updates, mixture.weights, mixture.discounts)
+    build_rows = partial(tabulate, layout=layout, clips_statistics=rule.clips_statistics)
+    rows = build_rows(updates, mixture.weights, mixture.discounts)
 
     round_ = _Round(
         rule=deduct_far(rule, weights, mixture.weights),
         model=model,
         rows=rows,
-        norms=[norms[at] for at in rows.positions],
-        ties=[(keys[at] if keys else b"", at) for at in rows.positions],
+        norms=[norms[position] for position in rows.positions],
+        ties=[(keys[position] if keys else b"", position) for position in rows.positions],
     )
     result = _get_rule(mixture.name)(round_)
 
+    # A rule returns the new model, or else weights with which the mean is still to be taken.
     if result is None:  # a plug-in has too few updates
         mixture = mix_by_norms(RuleSpec(CLIPPED_MEAN), weights, discounts, norms, clips)
     elif isinstance(result, list):
@@ -138,50 +140,53 @@ def apply_rule(
     else:
         return RuleResult(result, mixture.get_shares())
 
-    reweighted = arrange(rows.source, mixture.weights, mixture.discounts)
-    return RuleResult(mean_of_rows(model, reweighted), mixture.get_shares())
+    reweighted_rows = build_rows(rows.source, mixture.weights, mixture.discounts)
+    return RuleResult(mean_of_rows(model, reweighted_rows), mixture.get_shares())
 
 
 def _reweigh(mixture: Mixture, rows: UpdateRows, new_weights: Sequence[int]) -> Mixture:
     """Return the mixture with a new weight for each of the ``rows``."""
     weights = list(mixture.weights)
     treatments = list(mixture.treatments)
-    selects = get_traits(mixture.name).selects
+    only_selects = get_traits(mixture.name).selects
 
-    for at, weight in zip(rows.positions, new_weights, strict=True):
-        weights[at] = weight
+    for position, weight in zip(rows.positions, new_weights, strict=True):
+        weights[position] = weight
         if not weight:
-            treatments[at] = "left_out"
-        elif not selects:
-            treatments[at] = "reweighted"
+            treatments[position] = "left_out"
+        elif not only_selects:
+            treatments[position] = "reweighted"
     return replace(mixture, weights=weights, treatments=treatments)
 
 
-def _weigh_by_krum(given: _Round) -> list[int]:
-    """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24)."""
-    neighbours = len(given.norms) - given.rule.byzantine - 2
-    distances = squared_distances(inner_products(given.rows, max(given.norms)))
+def _weigh_by_krum(round_: _Round) -> list[int]:
+    """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24).
+
+    An update's score is the sum of its squared distances to its n - f - 2 nearest others, if f of n may be bad.
+    """
+    num_neighbours = len(round_.norms) - round_.rule.byzantine - 2
+    distances = squared_distances(inner_products(round_.rows, max(round_.norms)))
 
     scores = []
-    for row, to_all in enumerate(distances):
-        to_others = sorted(to_all[:row] + to_all[row + 1 :])
-        scores.append(sum(to_others[:neighbours]))
-    return _select_lowest(given, scores)
+    for row, row_distances in enumerate(distances):
+        other_distances = sorted(row_distances[:row] + row_distances[row + 1 :])
+        scores.append(sum(other_distances[:num_neighbours]))
+    return _select_lowest(round_, scores)
 
 
-def _weigh_by_excess(given: _Round) -> list[int]:
+def _weigh_by_excess(round_: _Round) -> list[int]:
     """Return new weights, which are 0 for the updates with the greatest excess (AGG-37)."""
-    return _select_lowest(given, compute_excess(given.rows, given.norms, given.rule.byzantine))
+    return _select_lowest(round_, compute_excess(round_.rows, round_.norms, round_.rule.byzantine))
 
 
-def _select_lowest(given: _Round, scores: Sequence[int]) -> list[int]:
+def _select_lowest(round_: _Round, scores: Sequence[int]) -> list[int]:
     """Return new weights, which are positive only for the updates with the lowest scores.
 
     On a tie, the update with the greater weight comes first, then the update with the lesser item in ``ties``.
     """
-    weights: list[int] = given.rows.weights.tolist()
-    order = sorted(range(len(weights)), key=lambda row: (scores[row], -weights[row], given.ties[row]))
-    selected = set(order[: count_selected(given.rule, weights)])
+    weights: list[int] = round_.rows.weights.tolist()
+    order = sorted(range(len(weights)), key=lambda row: (scores[row], -weights[row], round_.ties[row]))
+    selected = set(order[: count_selected(round_.rule, weights)])
 
     # The selected updates get the total weight of all. Otherwise selecting few of many would shrink the step.
     mass = sum(weights)
@@ -192,9 +197,9 @@ def _select_lowest(given: _Round, scores: Sequence[int]) -> list[int]:
 def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> _Rule:
     """Return a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
 
-    def reweigh(given: _Round) -> list[int]:
-        rows = given.rows
-        shares = find_shares(inner_products(rows, max(given.norms)), rows.weights.tolist())
+    def reweigh(round_: _Round) -> list[int]:
+        rows = round_.rows
+        shares = find_shares(inner_products(rows, max(round_.norms)), rows.weights.tolist())
         # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
         mass = rows.mass
         return [share * mass // WEIGHT_ONE for share in shares]
@@ -202,25 +207,25 @@ def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> 
     return reweigh
 
 
-def _take_mean(given: _Round) -> Float32s:
-    return mean_of_rows(given.model, given.rows)
+def _take_mean(round_: _Round) -> Float32s:
+    return mean_of_rows(round_.model, round_.rows)
 
 
-def _ask_plugin(given: _Round) -> Float32s | list[int] | None:
+def _ask_plugin(round_: _Round) -> Float32s | list[int] | None:
     """Call a plug-in. Its aggregate is multiplied by the total weight, like that of every rule (AGG-36)."""
-    assert given.rule.plugin is not None
-    result = given.rule.plugin(given.rows)
+    assert round_.rule.plugin is not None
+    result = round_.rule.plugin(round_.rows)
     if result is None or isinstance(result, list):
         return result
 
-    aggregate = tabulate([result], weights=[given.rows.mass], discounts=[DISCOUNT_ONE], layout=given.rows.layout)
-    return mean_of_rows(given.model, aggregate)
+    aggregate = tabulate([result], weights=[round_.rows.mass], discounts=[DISCOUNT_ONE], layout=round_.rows.layout)
+    return mean_of_rows(round_.model, aggregate)
 
 
 _RULES: dict[str, _Rule] = {
     "weighted_mean": _take_mean,
-    "median": lambda given: median_of_rows(given.model, given.rows),
-    "trimmed_mean": lambda given: trimmed_mean_of_rows(given.model, given.rows, given.rule.trim_ppm),
+    "median": lambda round_: median_of_rows(round_.model, round_.rows),
+    "trimmed_mean": lambda round_: trimmed_mean_of_rows(round_.model, round_.rows, round_.rule.trim_ppm),
     "krum": _weigh_by_krum,
     "multi_krum": _weigh_by_krum,
     "geometric_median": _move_to_center(find_geometric_median),

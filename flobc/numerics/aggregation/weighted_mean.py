@@ -156,7 +156,11 @@ def add_step(target: Target, at: int, step: float, unit: float) -> None:
 
 @kernel
 def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int], target: Target, tile: Tile) -> None:
-    """Add the weighted mean to the model."""
+    """Write the model plus the weighted mean of the rows to ``target``, one tile of coordinates at a time.
+
+    Each tile's numbers become integers in one unit per coordinate, so that their sums are exact. ``addresses`` locates
+    the rows, ``scales`` is the result of ``_get_scales``, and ``tile`` is working memory.
+    """
     peaks, factors, units, sums = tile
     for start in range(target.start, target.stop, _TILE):
         count = min(_TILE, target.stop - start)
@@ -179,7 +183,11 @@ def _add_sums(target: Target, tile: Tile) -> None:
 
 @kernel
 def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], target: Target, tile: Tile) -> None:
-    """Add the weighted mean of sparse rows to the model."""
+    """Write the model plus the weighted mean of sparse rows to ``target``, one tile of coordinates at a time.
+
+    For each tile, a first pass over the entries finds each coordinate's largest magnitude, which gives its unit. A
+    second pass adds up the entries as integers in this unit. ``scales`` is the result of ``_get_scales``.
+    """
     peaks, factors, units, sums = tile
     positions, values, ends = entries
     weights, discounts, _ = scales
@@ -196,8 +204,8 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
         for i in range(len(firsts)):
             k = firsts[i] = lasts[i]
             while k < ends[i + 1] and positions[np.uint64(k)] < start + count:
-                at = np.uint64(positions[np.uint64(k)] - start)
-                peaks[at] = max(peaks[at], abs(values[np.uint64(k)]))
+                offset = np.uint64(positions[np.uint64(k)] - start)
+                peaks[offset] = max(peaks[offset], abs(values[np.uint64(k)]))
                 k += 1
             lasts[i] = k
         find_units(peaks, factors, units)
@@ -206,9 +214,9 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
             weight = weights[i]
             discount = discounts[i]
             for k in range(firsts[i], lasts[i]):
-                at = np.uint64(positions[np.uint64(k)] - start)
-                value = np.float64(np.rint(values[np.uint64(k)] * factors[at]))
-                sums[at] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
+                offset = np.uint64(positions[np.uint64(k)] - start)
+                value = np.float64(np.rint(values[np.uint64(k)] * factors[offset]))
+                sums[offset] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
 
         for j in range(count):
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
@@ -218,20 +226,26 @@ def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], t
 def _add_rows(
     addresses: Int64s, scales: tuple[Float64s, Float64s, int], start: int, factors: Float32s, sums: Float64s
 ) -> None:
-    """Add the weighted integers of all rows to ``sums``, for the coordinates from ``start`` on."""
-    weights, discounts, undiscounted = scales
+    """Add the weighted and discounted numbers of all rows to ``sums``, for the coordinates from ``start`` on.
+
+    ``factors`` converts each coordinate to integers. ``scales`` holds the rows' weights, their discounts, and the
+    number of rows without a discount, which come first.
+    """
+    weights, discounts, num_undiscounted = scales
     count = len(sums)
 
-    for i in range(0, undiscounted, 2):  # two rows at a time, so that the sums are read and written half as often
-        other = min(i + 1, undiscounted - 1)
-        first = row_at(addresses[i], start, count)
-        second = row_at(addresses[other], start, count)
-        a = weights[i]
-        b = weights[other] if other > i else 0.0
+    for i in range(0, num_undiscounted, 2):  # two rows at a time, so that the sums are read and written half as often
+        other = min(i + 1, num_undiscounted - 1)
+        first_row = row_at(addresses[i], start, count)
+        second_row = row_at(addresses[other], start, count)
+        first_weight = weights[i]
+        second_weight = weights[other] if other > i else 0.0  # an odd last row is paired with itself, at the weight 0
         for j in range(count):
-            sums[j] += a * np.float64(np.rint(first[j] * factors[j])) + b * np.float64(np.rint(second[j] * factors[j]))
+            sums[j] += first_weight * np.float64(np.rint(first_row[j] * factors[j])) + second_weight * np.float64(
+                np.rint(second_row[j] * factors[j])
+            )
 
-    for i in range(undiscounted, len(addresses)):
+    for i in range(num_undiscounted, len(addresses)):
         row = row_at(addresses[i], start, count)
         weight = weights[i]
         discount = discounts[i]

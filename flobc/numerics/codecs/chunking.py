@@ -107,34 +107,41 @@ def encode_update(
     Raises:
         PayloadFault: Receivers would reject this update (``non_finite`` or ``out_of_range``).
     """
-    rest = NOTHING
+    # The codec reads the old residual from this array, and writes the new one to it. An empty array means none.
+    new_residual = NOTHING
     if residual is not None:
         checked(residual, np.float32, layout.size, "residual")
-        rest = residual if overwrite_residual and residual.flags.writeable else residual.copy()
+        new_residual = residual if overwrite_residual and residual.flags.writeable else residual.copy()
     elif codec.error_feedback:
-        rest = np.zeros(layout.size, np.float32)
+        new_residual = np.zeros(layout.size, np.float32)
 
-    wanted = EncoderInput(
+    encoder_input = EncoderInput(
         vector=checked(vector, np.float32, layout.size, "vector"),
         base=NO_MODEL if base is None else checked(base, np.float32, layout.size, "base"),
-        rest=rest,
+        rest=new_residual,
     )
-    decoded = NO_SUM if base_model is None else base_model.build_sum(layout.size)
-    chunks, squares = encode_chunks(wanted, layout, codec, chunk_size, decoded)
+    candidate_sum = NO_SUM if base_model is None else base_model.build_sum(layout.size)
+    chunks, squares = encode_chunks(encoder_input, layout, codec, chunk_size, candidate_sum)
 
     return EncodedUpdate(
         chunks=tuple(chunks),
         digests=tuple(for_each(chunks, digest)) if digest else (),
         norm=compute_norm(squares),
-        residual=rest if len(rest) else None,
-        candidate=None if base_model is None else decoded.out,
+        residual=new_residual if len(new_residual) else None,
+        candidate=None if base_model is None else candidate_sum.out,
     )
 
 
 def encode_chunks(
-    wanted: EncoderInput, layout: Layout, codec: Codec, chunk_size: int, decoded: Sum
+    encoder_input: EncoderInput, layout: Layout, codec: Codec, chunk_size: int, decoded: Sum
 ) -> tuple[list[bytes], Squares]:
-    """Return the chunks of the ``wanted`` numbers with their squares, and add what receivers decode to ``decoded``.
+    """Encode a vector into chunks, in parallel, and add what receivers will decode from them to ``decoded``.
+
+    A chunk has up to three parts: trained coordinates in the ``codec``, those of the model's head (usually its output
+    layer) as ``int16``, and running statistics as float32.
+
+    Returns:
+        The chunks, and their sums of squares, from which ``compute_norm`` gives the norm.
 
     Raises:
         PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
@@ -144,18 +151,20 @@ def encode_chunks(
 
     def encode(batch: slice) -> list[bytes]:
         ranges = [(start, layout.find_head(start, stop)) for start, stop in bounds[batch]]
-        chunks = codec.encode(wanted, ranges, decoded, squares[batch])
+        chunks = codec.encode(encoder_input, ranges, decoded, squares[batch])
 
         # The head and the running statistics follow in the same chunk, each in its own encoding.
         for index, (start, stop) in enumerate(bounds[batch]):
-            head = layout.find_head(start, stop)
-            border = layout.find_border(start, stop)
-            if head < border:
-                chunks[index] += INT16.encode(wanted, [(head, border)], decoded, squares[batch][index:])[0]
-            if border < stop:
-                statistics = wanted.cut(border, stop)._replace(rest=NOTHING).compute()
+            head_start = layout.find_head(start, stop)
+            statistics_start = layout.find_border(start, stop)
+            if head_start < statistics_start:
+                chunks[index] += INT16.encode(
+                    encoder_input, [(head_start, statistics_start)], decoded, squares[batch][index:]
+                )[0]
+            if statistics_start < stop:
+                statistics = encoder_input.cut(statistics_start, stop)._replace(rest=NOTHING).compute()
                 chunks[index] += encode_floats(statistics)
-                decoded.cut(border, stop).add_statistics(statistics, layout.count_means(border))
+                decoded.cut(statistics_start, stop).add_statistics(statistics, layout.count_means(statistics_start))
         return chunks
 
     batches = for_each(_split_batches(layout.size, chunk_size), encode)
@@ -226,33 +235,39 @@ class _Decoder:
         layout = self.layout
         codec = self.codec
 
-        # A wrong length is reported last, because a chunk before it may have another fault.
+        # Decode the chunks up to the first one with a wrong length. That fault is reported last, because a chunk before
+        # it may have another fault.
         ranges = []
         for data, (start, stop), target in zip(chunks, bounds, targets, strict=True):
             if len(data) != count_chunk_bytes((start, stop), layout, codec):
                 break
             ranges.append((target, target + layout.find_head(start, stop) - start))
-        sound = len(ranges)
+        num_valid = len(ranges)
 
         squares = make_squares(len(chunks))
-        codec.decode(chunks[:sound], ranges, decoded, squares)  # in an update, all other numbers come after these
-        for index, (target, head) in enumerate(ranges):
+        codec.decode(chunks[:num_valid], ranges, decoded, squares)
+
+        # The model's head and its running statistics have their own encodings. They are last in an update, so their
+        # faults come after the codec's.
+        for index, (target, head_start) in enumerate(ranges):
             start, stop = bounds[index]
-            if head - target == stop - start:  # the chunk has neither a head nor running statistics
+            if head_start - target == stop - start:  # the chunk has neither a head nor running statistics
                 continue
 
-            rest = memoryview(chunks[index])[codec.count_bytes(head - target) :]
-            border = target + layout.find_border(start, stop) - start
-            if head < border:
-                INT16.decode([bytes(rest)], [(head, border)], decoded, squares[index:])
+            remaining_bytes = memoryview(chunks[index])[codec.count_bytes(head_start - target) :]
+            statistics_start = target + layout.find_border(start, stop) - start
+            if head_start < statistics_start:
+                INT16.decode([bytes(remaining_bytes)], [(head_start, statistics_start)], decoded, squares[index:])
             if stop > layout.trained:
-                statistics = decode_floats(rest[INT16.count_bytes(border - head) :])
-                means = layout.count_means(layout.find_border(start, stop))
-                decoded.cut(border, target + stop - start).add_statistics(statistics, means)
+                statistics = decode_floats(remaining_bytes[INT16.count_bytes(statistics_start - head_start) :])
+                num_means = layout.count_means(layout.find_border(start, stop))
+                decoded.cut(statistics_start, target + stop - start).add_statistics(statistics, num_means)
 
-        if sound < len(chunks):
-            expected = count_chunk_bytes(bounds[sound], layout, codec)
-            raise PayloadFault("bad_length", f"{codec.name} chunk of {len(chunks[sound])} bytes, expected {expected}")
+        if num_valid < len(chunks):
+            expected = count_chunk_bytes(bounds[num_valid], layout, codec)
+            raise PayloadFault(
+                "bad_length", f"{codec.name} chunk of {len(chunks[num_valid])} bytes, expected {expected}"
+            )
         return squares
 
 
@@ -286,33 +301,41 @@ class EncodedSource(UpdateSource):
         # Both are by (position of the update, index of the chunk).
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}
-        self._caches = caches and 4 * layout.size * len(updates) <= MAX_CACHED_BYTES
+        decoded_bytes = 4 * layout.size * len(updates)  # as float32
+        self._caches = caches and decoded_bytes <= MAX_CACHED_BYTES
 
     def __len__(self) -> int:
         return len(self._updates)
 
     def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
-        """Return one part of the updates at ``positions``."""
-        decoded = self._decoded if self._caches else {}
-        missing = [position for position in positions if (position, index) not in decoded]
+        """Return chunk ``index`` of the updates at ``positions``, decoded.
 
-        if missing:
+        This also records the chunks' sums of squares for ``compute_norm``, and caches the result if updates are small.
+        """
+        decoded = self._decoded if self._caches else {}
+        undecoded_positions = [position for position in positions if (position, index) not in decoded]
+
+        if undecoded_positions:
             start, stop = self.parts[index]
-            rows = np.empty((len(missing), stop - start), np.float32)
+            rows = np.empty((len(undecoded_positions), stop - start), np.float32)
             squares = self._decoder.decode(
-                chunks=[self._updates[position][index] for position in missing],
-                bounds=[(start, stop)] * len(missing),
+                chunks=[self._updates[position][index] for position in undecoded_positions],
+                bounds=[(start, stop)] * len(undecoded_positions),
                 targets=range(0, rows.size, stop - start),
                 decoded=Sum(rows.reshape(-1), NO_MODEL, np.float32(1)),
             )
-            for row, position in enumerate(missing):
+            for row, position in enumerate(undecoded_positions):
                 decoded[position, index] = rows[row]
                 self._squares[position, index] = squares[row]
 
         return [decoded[position, index] for position in positions]
 
     def read_entries(self, index: int, positions: Sequence[int]) -> Entries | None:
-        """Return the sparse entries of one part of these updates, or None."""
+        """Return the sparse entries in chunk ``index`` of the updates at ``positions``.
+
+        Return None if the caller must use ``read``: the codec is not sparse, the chunk reaches into the model's head or
+        its running statistics, or a chunk has a wrong length.
+        """
         layout = self._decoder.layout
         codec = self._decoder.codec
         start, stop = self.parts[index]

@@ -9,20 +9,25 @@ from flobc.numerics.numba_support import Float32s, Int32s, kernel, view_part
 
 
 @kernel
-def load_block(wanted: EncoderInput, start: int, decay: np.float32, values: Float32s, sizes: Int32s) -> np.int32:
-    """Fill ``values`` with the numbers to encode, and ``sizes`` with their magnitudes' bits. Return the largest.
+def load_block(encoder_input: EncoderInput, start: int, decay: np.float32, values: Float32s, sizes: Int32s) -> np.int32:
+    """Compute one block of the numbers to encode, ``vector - base + decay * residual``, from ``start`` on.
 
-    The residual is multiplied by ``decay``, because it points to where the model should have gone rounds ago.
+    The numbers are written to ``values``, with tiny ones as 0, and the float32 bits of their magnitudes to ``sizes``.
+    These bits are ordered like the magnitudes. The residual is multiplied by ``decay``, because it points to
+    where the model should have gone rounds ago.
+
+    Returns:
+        The bits of the largest magnitude.
     """
     length = len(values)
-    vector = view_part(wanted.vector, start, length)
-    base = view_part(wanted.base, start, length)
-    rest = view_part(wanted.rest, start, length)
+    vector = view_part(encoder_input.vector, start, length)
+    base = view_part(encoder_input.base, start, length)
+    residual = view_part(encoder_input.rest, start, length)
 
     peak = np.int32(0)
     for i in range(length):
         value = vector[i] - base[i] if len(base) else vector[i]
-        value = value + decay * rest[i] if len(rest) else value
+        value = value + decay * residual[i] if len(residual) else value
         size = np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF))
         values[i] = value if size >= MIN_PATTERN else np.float32(0)
         sizes[i] = size

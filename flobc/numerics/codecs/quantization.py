@@ -135,11 +135,11 @@ class BlockCodec:
         """Return the size of ``count`` encoded coordinates in bytes, exponents included."""
         return 2 * count + -(-count // self.block)
 
-    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+    def encode(self, encoder_input: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Return one chunk for each range of coordinates.
 
         Args:
-            wanted: The numbers to encode. Their ``rest`` is replaced by the new rounding error.
+            encoder_input: The numbers to encode. Their ``rest`` is replaced by the new rounding error.
             ranges: The coordinates of each chunk.
             decoded: Receives the numbers that receivers will decode.
             squares: Receives the squares of these numbers, one row for each chunk.
@@ -148,10 +148,10 @@ class BlockCodec:
             PayloadFault: A number is not allowed in an update (``non_finite`` or ``out_of_range``).
         """
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
-        located = self._locate(chunks, ranges, (*wanted, decoded.out, decoded.model))
-        bad = _encode_chunks(wanted, located, decoded, squares, np.empty(self.block, np.float32))
-        if bad >= 0:
-            raise wanted.cut(*ranges[bad]).explain_fault()
+        located_chunks = self._locate(chunks, ranges, (*encoder_input, decoded.out, decoded.model))
+        faulty_index = _encode_chunks(encoder_input, located_chunks, decoded, squares, np.empty(self.block, np.float32))
+        if faulty_index >= 0:
+            raise encoder_input.cut(*ranges[faulty_index]).explain_fault()
         return [bytes(chunk) for chunk in chunks]
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
@@ -167,9 +167,9 @@ class BlockCodec:
             PayloadFault: A block is not in its one valid form (``bad_encoding``).
         """
         chunks = [bytes(data) for data in chunks]  # this copies only views, which may not be aligned
-        bad = _decode_chunks(self._locate(chunks, ranges, (decoded.out, decoded.model)), decoded, squares)
-        if bad >= 0:
-            block, exponent = divmod(bad, 256)
+        fault_code = _decode_chunks(self._locate(chunks, ranges, (decoded.out, decoded.model)), decoded, squares)
+        if fault_code >= 0:
+            block, exponent = divmod(fault_code, 256)
             raise PayloadFault(
                 "bad_encoding",
                 f"block {block} of an {self.name} chunk, with exponent {exponent}, is not in shortest form; "
@@ -205,55 +205,62 @@ def _open_chunk(chunks: _Chunks, index: int) -> tuple[int, npt.NDArray[np.int16]
 
 
 @kernel
-def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares: Squares, memory: Float32s) -> int:
-    """Write the mantissas and exponents of ``wanted`` to ``chunks``. ``memory`` has the size of one block.
+def _encode_chunks(
+    encoder_input: EncoderInput, chunks: _Chunks, decoded: Sum, squares: Squares, memory: Float32s
+) -> int:
+    """Quantise ``encoder_input`` block by block, and write the mantissas and exponents to ``chunks``.
 
-    Return the first chunk with a value that is not allowed in an update, or -1.
+    The quantised numbers are also added to ``decoded`` and their squares to ``squares``, and their rounding errors
+    become the new residual. ``memory`` is working memory for one block.
+
+    Returns:
+        The index of the first chunk with a value that is not allowed in an update, or -1 if there is none.
     """
     block = chunks.block
     limit = np.int32((1 << _BITS) - 1)
 
     for index in range(len(chunks.places)):
         first, mantissas, exponents = _open_chunk(chunks, index)
-        for b in range(len(exponents)):
-            start = first + b * block
-            length = min(block, len(mantissas) - b * block)
+        for block_index in range(len(exponents)):
+            start = first + block_index * block
+            length = min(block, len(mantissas) - block_index * block)
             values = view_part(memory, 0, length)
-            into = view_part(mantissas, b * block, length)
+            block_mantissas = view_part(mantissas, block_index * block, length)
 
-            peak = _load_block(wanted, start, values)
+            peak = _load_block(encoder_input, start, values)
             if peak >= LARGEST_PATTERN:
                 return index
+            # A float32 has its exponent above bit 23. The block's exponent is one more, or 0 for a block of zeros.
             exponent = np.int32((peak >> 23) + 1 if peak >= MIN_PATTERN else 0)
 
             # The scale is 2^(15 + 127 - exponent). A float32 stores this power plus 127.
             scale = np.int32((_BITS + 254 - exponent) << 23 if exponent else 0).view(np.float32)
             for i in range(length):
                 # Rounding up may reach 2^15, which does not fit. It is clamped, so the block keeps its exponent.
-                into[i] = min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit)
-            exponents[b] = exponent
+                block_mantissas[i] = min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit)
+            exponents[block_index] = exponent
 
-            squares[index, exponent] += _sum_squares(into)
+            squares[index, exponent] += _sum_squares(block_mantissas)
             unit = _get_unit(exponent)
-            rest = view_part(wanted.rest, start, length)
-            _add_block(into, unit, decoded, start)
-            for i in range(len(rest)):
-                rest[i] = values[i] - np.float32(into[i]) * unit
+            residual = view_part(encoder_input.rest, start, length)
+            _add_block(block_mantissas, unit, decoded, start)
+            for i in range(len(residual)):
+                residual[i] = values[i] - np.float32(block_mantissas[i]) * unit
     return -1
 
 
 @kernel
-def _load_block(wanted: EncoderInput, start: int, values: Float32s) -> np.int32:
-    """Fill ``values`` with the wanted numbers from ``start`` on. Return the bits of their largest magnitude."""
+def _load_block(encoder_input: EncoderInput, start: int, values: Float32s) -> np.int32:
+    """Fill ``values`` with ``vector - base + rest`` from ``start`` on. Return the bits of their largest magnitude."""
     length = len(values)
     peak = np.int32(0)
-    vector = view_part(wanted.vector, start, length)
-    base = view_part(wanted.base, start, length)
-    rest = view_part(wanted.rest, start, length)
+    vector = view_part(encoder_input.vector, start, length)
+    base = view_part(encoder_input.base, start, length)
+    residual = view_part(encoder_input.rest, start, length)
 
     for i in range(length):  # the compiler makes one loop for each combination of the two conditions
         value = vector[i] - base[i] if len(base) else vector[i]
-        value = value + rest[i] if len(rest) else value
+        value = value + residual[i] if len(residual) else value
         values[i] = value
         # Without their signs, the bits of floats are in the same order as the floats. NaN is above all numbers.
         peak = max(peak, np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF)))
@@ -262,27 +269,29 @@ def _load_block(wanted: EncoderInput, start: int, values: Float32s) -> np.int32:
 
 @kernel
 def _decode_chunks(chunks: _Chunks, decoded: Sum, squares: Squares) -> int:
-    """Add the numbers of all chunks to ``decoded``.
+    """Decode all chunks block by block, and add their numbers to ``decoded`` and their squares to ``squares``.
 
-    Return -1, or 256 b + e for the first block b that is not in its shortest form, and its exponent e.
+    Returns:
+        -1 if all blocks are valid. Otherwise 256 b + e, where b is the first block of a chunk that is not in its
+        shortest form, and e is its exponent.
     """
     block = chunks.block
     for index in range(len(chunks.places)):
         first, mantissas, exponents = _open_chunk(chunks, index)
-        for b in range(len(exponents)):
-            values = view_part(mantissas, b * block, min(block, len(mantissas) - b * block))
-            exponent = np.int32(exponents[b])
+        for block_index in range(len(exponents)):
+            values = view_part(mantissas, block_index * block, min(block, len(mantissas) - block_index * block))
+            exponent = np.int32(exponents[block_index])
 
             # In the shortest form, the largest mantissa has its highest bit set, or else the whole block is 0.
-            joined = np.uint16(0)
+            combined_bits = np.uint16(0)
             for i in range(len(values)):
-                joined = np.uint16(joined | np.uint16(abs(np.int32(values[i]))))
+                combined_bits = np.uint16(combined_bits | np.uint16(abs(np.int32(values[i]))))
             is_allowed = MIN_EXPONENT <= exponent <= LARGEST_EXPONENT
-            if not (is_allowed and joined >> (_BITS - 1) == 1 if exponent else joined == 0):
-                return 256 * b + int(exponent)
+            if not (is_allowed and combined_bits >> (_BITS - 1) == 1 if exponent else combined_bits == 0):
+                return 256 * block_index + int(exponent)
 
             squares[index, exponent] += _sum_squares(values)
-            _add_block(values, _get_unit(exponent), decoded, first + b * block)
+            _add_block(values, _get_unit(exponent), decoded, first + block_index * block)
     return -1
 
 
@@ -329,13 +338,13 @@ class Float32Codec:
         """Return the size of ``count`` encoded coordinates in bytes."""
         return 4 * count
 
-    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+    def encode(self, encoder_input: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Encode each range as one chunk."""
         chunks = []
         for index, (start, stop) in enumerate(ranges):
-            values = wanted.cut(start, stop).compute()
+            values = encoder_input.cut(start, stop).compute()
             chunks.append(encode_floats(values))
-            wanted.rest[start:stop] = 0
+            encoder_input.rest[start:stop] = 0
             _add_as_int16(values, decoded.cut(start, stop), squares[index:])
         return chunks
 

@@ -54,13 +54,13 @@ class SignCodec:
         """Return the size of ``count`` encoded coordinates in bytes."""
         return -(-count // 8) + _LEVEL_BYTES * -(-count // BLOCK)
 
-    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+    def encode(self, encoder_input: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Encode each range as one chunk."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
-        places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
-        bad = _encode_chunks(wanted, places, np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32))
-        if bad >= 0:
-            raise wanted.cut(*ranges[bad]).explain_fault()
+        places = locate_chunks(chunks, ranges, encoder_input, self.count_bytes)
+        faulty_index = _encode_chunks(encoder_input, places, np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32))
+        if faulty_index >= 0:
+            raise encoder_input.cut(*ranges[faulty_index]).explain_fault()
 
         encoded = [bytes(chunk) for chunk in chunks]
         self.decode(encoded, ranges, decoded, squares)
@@ -70,10 +70,11 @@ class SignCodec:
         """Decode the chunks of these ranges."""
         chunks = [bytes(data) for data in chunks]
         places = locate_chunks(chunks, ranges, (decoded.out, decoded.model), self.count_bytes)
-        bad = _decode_chunks(places, decoded, squares, np.empty(BLOCK, np.int32))
-        if bad >= 0:
+        invalid_block = _decode_chunks(places, decoded, squares, np.empty(BLOCK, np.int32))
+        if invalid_block >= 0:
             raise PayloadFault(
-                "bad_encoding", f"block {bad} of a sign chunk has a level that is out of range, or unused bits"
+                "bad_encoding",
+                f"block {invalid_block} of a sign chunk has a level that is out of range, or unused bits",
             )
 
 
@@ -85,14 +86,24 @@ def _open_block(address: int, offset: int, length: int) -> npt.NDArray[np.uint8]
 
 
 @kernel
-def _encode_chunks(wanted: EncoderInput, places: Int64s, memory: Float32s, sizes: Int32s) -> int:
-    """Write ``wanted`` to chunks that contain zeros. Return the first chunk with a value that is not allowed, or -1."""
+def _encode_chunks(encoder_input: EncoderInput, places: Int64s, memory: Float32s, sizes: Int32s) -> int:
+    """Encode each block as its mean magnitude, the *level*, and one sign bit for each coordinate.
+
+    Args:
+        encoder_input: The numbers to encode. What the encoding leaves out becomes their new residual.
+        places: For each chunk, its address, first coordinate and number of coordinates. The chunks must contain zeros.
+        memory: Working memory for the numbers of one block.
+        sizes: Working memory for their magnitudes.
+
+    Returns:
+        The index of the first chunk with a value that is not allowed in an update, or -1 if there is none.
+    """
     for index in range(len(places)):
         address, first, count = places[index]
         for offset in range(0, count, BLOCK):
             length = min(BLOCK, count - offset)
             values = view_part(memory, 0, length)
-            if load_block(wanted, first + offset, DECAY, values, view_part(sizes, 0, length)) >= LARGEST_PATTERN:
+            if load_block(encoder_input, first + offset, DECAY, values, view_part(sizes, 0, length)) >= LARGEST_PATTERN:
                 return index
 
             total = 0.0
@@ -103,15 +114,16 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, memory: Float32s, sizes
             if level:
                 _write_block(values, level, _open_block(address, offset, length))
 
-            size = get_level(level)
-            rest = view_part(wanted.rest, first + offset, length)
-            for i in range(len(rest)):
-                rest[i] = values[i] + size if values[i] < 0 else values[i] - size
+            magnitude = get_level(level)
+            residual = view_part(encoder_input.rest, first + offset, length)
+            for i in range(len(residual)):
+                residual[i] = values[i] + magnitude if values[i] < 0 else values[i] - magnitude
     return -1
 
 
 @kernel
 def _write_block(values: Float32s, level: int, data: npt.NDArray[np.uint8]) -> None:
+    """Write a block to ``data``: the two bytes of its ``level``, and then a bit for each value, 1 if it is negative."""
     data[0] = level & 255
     data[1] = level >> 8
 
@@ -126,13 +138,20 @@ def _write_block(values: Float32s, level: int, data: npt.NDArray[np.uint8]) -> N
 
 @kernel
 def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares, memory: Int32s) -> int:
-    """Add the numbers of all chunks to ``decoded``. Return -1, or the first invalid block of a chunk."""
+    """Decode all chunks block by block, and add their numbers to ``decoded`` and their squares to ``squares``.
+
+    ``places`` has each chunk's address, first coordinate and number of coordinates. ``memory`` holds one block.
+
+    Returns:
+        The index within its chunk of the first invalid block, or -1 if all are valid.
+    """
     for index in range(len(places)):
         address, first, count = places[index]
         for offset in range(0, count, BLOCK):
             length = min(BLOCK, count - offset)
             data = _open_block(address, offset, length)
             level = _widen(data[0]) | _widen(data[1]) << 8
+            # The padding of the last byte must be 0. A block with the level 0 must be 0 throughout.
             has_unused_bits = data[-1] >> ((length - 1) % 8 + 1) if level else data.any()
             if has_unused_bits or not add_squares(level, length if level else 0, squares[index]):
                 return int(offset // BLOCK)

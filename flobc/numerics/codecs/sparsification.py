@@ -75,10 +75,10 @@ class SparseCodec:
         last_bytes = _count_block_bytes(rest, self.shift) if rest else 0
         return full * _count_block_bytes(BLOCK, self.shift) + last_bytes
 
-    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+    def encode(self, encoder_input: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Encode each range as one chunk."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
-        places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
+        places = locate_chunks(chunks, ranges, encoder_input, self.count_bytes)
         memory = _Memory(
             values=np.empty(BLOCK, np.float32),
             sizes=np.empty(BLOCK, np.int32),
@@ -86,9 +86,9 @@ class SparseCodec:
             flags=np.empty(BLOCK, np.uint8),
         )
 
-        bad = _encode_chunks(wanted, places, self.shift, squares, memory)
-        if bad >= 0:
-            raise wanted.cut(*ranges[bad]).explain_fault()
+        faulty_index = _encode_chunks(encoder_input, places, self.shift, squares, memory)
+        if faulty_index >= 0:
+            raise encoder_input.cut(*ranges[faulty_index]).explain_fault()
 
         encoded = [bytes(chunk) for chunk in chunks]
         if len(decoded.out):  # the encoder has already added the squares, so the decoder's are dropped
@@ -111,15 +111,16 @@ class SparseCodec:
             PayloadFault: A block is not in its one valid form (``bad_encoding``).
         """
         chunks = [bytes(data) for data in chunks]
+        # A chunk has room for 2^-shift of its coordinates, rounded up.
         slots = sum(-(-(stop - start) >> self.shift) for start, stop in ranges)
         entries = Entries(np.empty(slots, np.int64), np.empty(slots, np.float32), np.zeros(len(ranges) + 1, np.int64))
         if squares is None:
             squares = make_squares(len(ranges))
 
         places = locate_chunks(chunks, ranges, (), self.count_bytes)
-        bad = _decode_chunks(places, self.shift, entries, squares, np.empty(BLOCK + 16, np.int32))
-        if bad >= 0:
-            block, defect = divmod(bad, len(_DEFECTS))
+        fault_code = _decode_chunks(places, self.shift, entries, squares, np.empty(BLOCK + 16, np.int32))
+        if fault_code >= 0:
+            block, defect = divmod(fault_code, len(_DEFECTS))
             raise PayloadFault("bad_encoding", f"block {block} of a sparse chunk {_DEFECTS[defect]}")
         return entries
 
@@ -147,8 +148,19 @@ _count_block_bytes_in_kernel = kernel(_count_block_bytes)
 
 
 @kernel
-def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, squares: Squares, memory: _Memory) -> int:
-    """Write ``wanted`` to chunks that contain zeros. Return the first chunk with a value that is not allowed, or -1."""
+def _encode_chunks(encoder_input: EncoderInput, places: Int64s, shift: int, squares: Squares, memory: _Memory) -> int:
+    """Encode the largest coordinates of each block, and keep all that is left out as the new residual.
+
+    Args:
+        encoder_input: The numbers to encode, with their residual.
+        places: For each chunk, its address, first coordinate and number of coordinates. The chunks must contain zeros.
+        shift: A block keeps 2^-``shift`` of its coordinates.
+        squares: Receives the squares of the encoded numbers, one row for each chunk.
+        memory: Working memory for one block.
+
+    Returns:
+        The index of the first chunk with a value that is not allowed in an update, or -1 if there is none.
+    """
     decay = np.float32(1.0 - 1.0 / (1 << shift))
     for index in range(len(places)):
         address, first, count = places[index]
@@ -156,7 +168,7 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, squares: Sq
             length = min(BLOCK, first + count - start)
             values = view_part(memory.values, 0, length)
             sizes = view_part(memory.sizes, 0, length)
-            peak = load_block(wanted, start, decay, values, sizes)
+            peak = load_block(encoder_input, start, decay, values, sizes)
             if peak >= LARGEST_PATTERN:
                 return index
 
@@ -164,9 +176,9 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, squares: Sq
             data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
             _write_block(values, positions, shift, data, squares[index])
 
-            rest = view_part(wanted.rest, start, length)
-            for i in range(len(rest)):
-                rest[i] = values[i]
+            residual = view_part(encoder_input.rest, start, length)
+            for i in range(len(residual)):
+                residual[i] = values[i]
             address += len(data)
     return -1
 
@@ -195,100 +207,118 @@ def _select(sizes: Int32s, peak: np.int32, slots: int, memory: _Memory) -> Int32
     for j in range(len(positions)):
         sizes[j] = sizes[np.uint64(positions[j])]
     sizes = sizes[: len(positions)]
-    low, _ = _find_threshold(sizes, bounds, slots, slots)
+    threshold, _ = _find_threshold(sizes, bounds, slots, slots)
 
-    ties = slots - _count_from(sizes, np.int32(low + 1))
-    kept = np.uint64(0)
+    # Keep all sizes above the threshold, and fill the remaining slots with the first ones that equal it.
+    free_slots = slots - _count_from(sizes, np.int32(threshold + 1))
+    num_kept = np.uint64(0)
     for j in range(len(positions)):  # without a branch, which the processor could not predict
-        is_tie = sizes[j] == low
-        positions[kept] = positions[j]
-        kept += np.uint64((sizes[j] > low) | (is_tie & (ties > 0)))
-        ties -= is_tie
+        is_tie = sizes[j] == threshold
+        positions[num_kept] = positions[j]
+        num_kept += np.uint64((sizes[j] > threshold) | (is_tie & (free_slots > 0)))
+        free_slots -= is_tie
     return positions[:slots]
 
 
 @kernel
-def _find_threshold(sizes: Int32s, bounds: tuple[int, int], least: int, most: int) -> tuple[int, int]:
-    """Narrow the bounds of the ``least``-th largest size, until they meet or at most ``most`` sizes reach the lower."""
+def _find_threshold(sizes: Int32s, bounds: tuple[int, int], rank: int, max_count: int) -> tuple[int, int]:
+    """Search by bisection for the ``rank``-th largest of ``sizes``, and return narrower bounds (low, high) on it.
+
+    The search stops early once at most ``max_count`` sizes reach the lower bound. A size is a magnitude's float32 bits.
+    """
     low, high = bounds
     count = _count_from(sizes, np.int32(low))
-    reach = _OCTAVE  # the threshold is usually near the peak, and dozens of octaves above the lower bound
+    max_step = _OCTAVE  # the threshold is usually near the peak, and dozens of octaves above the lower bound
 
-    while count > most and low < high:
-        middle = max((low + high + 1) >> 1, high - reach)
-        above = _count_from(sizes, np.int32(middle))
-        if above >= least:
+    while count > max_count and low < high:
+        middle = max((low + high + 1) >> 1, high - max_step)
+        num_above = _count_from(sizes, np.int32(middle))
+        if num_above >= rank:
             low = middle
-            count = above
+            count = num_above
         else:
             high = middle - 1
-            reach *= 2
+            max_step *= 2
     return low, high
 
 
 @kernel
-def _list_from(sizes: Int32s, least: np.int32, memory: _Memory) -> Int32s:
-    """Return the positions of the sizes from ``least`` on, in ascending order. A bitmap lets it skip the others."""
+def _list_from(sizes: Int32s, min_size: np.int32, memory: _Memory) -> Int32s:
+    """Return the positions of all ``sizes`` that are at least ``min_size``, in ascending order.
+
+    The comparisons are packed into words of 64 bits, so that the loop visits only the positions whose bit is set.
+    """
     flags = memory.flags
     positions = memory.positions
     for i in range(len(sizes)):
-        flags[i] = sizes[i] >= least
+        flags[i] = sizes[i] >= min_size
     flags[len(sizes) :] = 0
 
     words = flags.view(np.uint64)
-    found = np.uint64(0)
+    num_found = np.uint64(0)
     for first in range(0, len(sizes), 64):
         ones = np.uint64(0)
         for k in range(8):
             ones |= words[np.uint64((first >> 3) + k)] * _PACK_FLAGS >> np.uint64(56) << np.uint64(8 * k)
         while ones:
-            positions[found] = first + count_trailing_zeros(ones)
-            found += np.uint64(1)
+            positions[num_found] = first + count_trailing_zeros(ones)
+            num_found += np.uint64(1)
             ones &= ones - np.uint64(1)
-    return positions[: _widen(found)]
+    return positions[: _widen(num_found)]
 
 
 @kernel
 def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
-    """Return the magnitude from which on an entry has the high level, and the bits of the low and the high level."""
+    """Choose the two magnitudes, the *levels*, with which a block's values at ``positions`` are encoded.
+
+    The magnitudes are split at their mean, and each level is the mean of one side.
+
+    Returns:
+        The magnitude from which on an entry gets the high level, and the bfloat16 bits of the low and the high level.
+        If the levels would be equal, all entries get the high one, and the low one is 0.
+    """
     total = 0.0
     for position in positions:
         total += abs(values[np.uint64(position)])
     border = total / len(positions)
 
-    below = 0.0
-    above = 0.0
-    count = 0
+    low_sum = 0.0
+    high_sum = 0.0
+    num_high = 0
     for position in positions:
         size = np.float64(abs(values[np.uint64(position)]))
         is_high = _widen(size >= border)
-        above += size * is_high
-        below += size * (1 - is_high)
-        count += is_high
+        high_sum += size * is_high
+        low_sum += size * (1 - is_high)
+        num_high += is_high
 
-    high = round_level(above / count)
-    low = round_level(below / (len(positions) - count)) if count < len(positions) else high
-    return (border, low, high) if low < high else (0.0, 0, high)
+    high_level = round_level(high_sum / num_high)
+    low_level = round_level(low_sum / (len(positions) - num_high)) if num_high < len(positions) else high_level
+    return (border, low_level, high_level) if low_level < high_level else (0.0, 0, high_level)
 
 
 @kernel
 def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes, squares: Squares) -> None:
-    """Write the entries at these positions to ``data``, subtract them from ``values``, and add their squares."""
+    """Encode a block's values at ``positions`` into ``data``, and add the encoded numbers' squares to ``squares``.
+
+    The block has two levels (magnitudes), then a bitmap with the high bits of the positions, then a field of
+    ``shift + 2`` bits for each entry. The encoded numbers are subtracted from ``values``, which leaves the residual.
+    """
     if not len(positions):
         return
 
-    border, low, high = _find_levels(values, positions)
-    data[0] = low & 255
-    data[1] = low >> 8
-    data[2] = high & 255
-    data[3] = high >> 8
+    border, low_level, high_level = _find_levels(values, positions)
+    data[0] = low_level & 255
+    data[1] = low_level >> 8
+    data[2] = high_level & 255
+    data[3] = high_level >> 8
 
     # The fields follow the bitmap. ``pending`` holds the ``filled`` bits that do not make a whole byte yet.
     slots = -(-len(values) >> shift)
-    at = _LEVEL_BYTES + -(-2 * slots // 8)
+    byte_index = _LEVEL_BYTES + -(-2 * slots // 8)
     pending = 0
     filled = 0
-    highs = 0
+    num_high = 0
     for j in range(len(positions)):
         position = _widen(positions[j])
         bit = (position >> shift) + j
@@ -296,42 +326,51 @@ def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes, 
 
         value = values[np.uint64(position)]
         is_high = _widen(abs(value) >= border)
-        highs += is_high
+        num_high += is_high
         is_negative = _widen(value < 0)
-        values[np.uint64(position)] = value - get_level(low + is_high * (high - low) | is_negative << 15)
+        values[np.uint64(position)] = value - get_level(
+            low_level + is_high * (high_level - low_level) | is_negative << 15
+        )
 
         # An entry's field has the low bits of its position, then a bit for its level, then one for its sign.
         pending |= (position & ((1 << shift) - 1) | is_high << shift | is_negative << (shift + 1)) << filled
         filled += shift + 2
         while filled >= 8:
-            data[np.uint64(at)] = pending & 255
+            data[np.uint64(byte_index)] = pending & 255
             pending >>= 8
             filled -= 8
-            at += 1
+            byte_index += 1
     if filled:
-        data[at] = pending
+        data[byte_index] = pending
 
-    add_squares(low, len(positions) - highs, squares)
-    add_squares(high, highs, squares)
+    add_squares(low_level, len(positions) - num_high, squares)
+    add_squares(high_level, num_high, squares)
 
 
 @kernel
 def _decode_chunks(places: Int64s, shift: int, entries: Entries, squares: Squares, memory: Int32s) -> int:
-    """Fill ``entries``. Return -1, or 4 b + d for the first invalid block b of a chunk and its defect d."""
-    filled = 0
+    """Decode all chunks into ``entries``, one row for each chunk, and add the squares of their numbers to ``squares``.
+
+    ``places`` has each chunk's address, first coordinate and number of coordinates.
+
+    Returns:
+        -1 if all blocks are valid. Otherwise 4 b + d, where b is the first invalid block of a chunk, and d is the index
+        of its defect in ``_DEFECTS``.
+    """
+    num_entries = 0
     for index in range(len(places)):
         address, first, count = places[index]
         for start in range(first, first + count, BLOCK):
             length = min(BLOCK, first + count - start)
             data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
 
-            into = (entries.positions[filled:], entries.values[filled:])
-            found = _read_block(data, (start, length, shift), into, squares[index], memory)
-            if found < 0:
-                return 4 * int((start - first) // BLOCK) + (-1 - found)
-            filled += found
+            free_entries = (entries.positions[num_entries:], entries.values[num_entries:])
+            result = _read_block(data, (start, length, shift), free_entries, squares[index], memory)
+            if result < 0:
+                return 4 * int((start - first) // BLOCK) + (-1 - result)
+            num_entries += result
             address += len(data)
-        entries.ends[index + 1] = filled
+        entries.ends[index + 1] = num_entries
     return -1
 
 
@@ -339,61 +378,73 @@ def _decode_chunks(places: Int64s, shift: int, entries: Entries, squares: Square
 def _read_block(
     data: _Bytes, shape: tuple[int, int, int], into: tuple[Int64s, Float32s], squares: Squares, bits: Int32s
 ) -> int:
-    """Write a block's entries to ``into`` and return their number, or -1 - d if the block has the defect d.
+    """Decode and check one block, as ``_write_block`` has written it.
 
-    ``shape`` has the block's first coordinate, its number of coordinates, and the codec's shift.
+    Args:
+        data: The encoded block.
+        shape: The block's first coordinate, its number of coordinates, and the codec's shift.
+        into: Receives the positions and the values of the block's entries.
+        squares: Receives the squares of these values.
+        bits: Working memory for the places of the ones in the block's bitmap.
+
+    Returns:
+        The number of entries, or -1 - d if the block has the defect with the index d in ``_DEFECTS``.
     """
     start, length, shift = shape
     slots = -(-length >> shift)
-    at = _LEVEL_BYTES + -(-2 * slots // 8)
+    byte_index = _LEVEL_BYTES + -(-2 * slots // 8)
 
     # Each 1 in the bitmap stands for an entry.
-    found = np.uint64(0)
-    for byte in range(at - _LEVEL_BYTES):
+    num_ones = np.uint64(0)
+    for byte in range(byte_index - _LEVEL_BYTES):
         ones = np.uint64(data[_LEVEL_BYTES + byte])
         for bit in range(8):
-            bits[found] = 8 * byte + bit
-            found += (ones >> np.uint64(bit)) & np.uint64(1)
-    count = _widen(found)
+            bits[num_ones] = 8 * byte + bit
+            num_ones += (ones >> np.uint64(bit)) & np.uint64(1)
+    count = _widen(num_ones)
     if count > slots:
         return -1 - _TOO_MANY
 
-    low = _widen(data[0]) | _widen(data[1]) << 8
-    high = _widen(data[2]) | _widen(data[3]) << 8
-    pending = 0
-    filled = 0
-    highs = 0
-    last = -1
+    low_level = _widen(data[0]) | _widen(data[1]) << 8
+    high_level = _widen(data[2]) | _widen(data[3]) << 8
+    pending_bits = 0
+    num_pending = 0
+    num_high = 0
+    last_position = -1
     for j in range(count):
-        while filled < shift + 2:
-            pending |= _widen(data[np.uint64(at)]) << filled
-            filled += 8
-            at += 1
+        while num_pending < shift + 2:
+            pending_bits |= _widen(data[np.uint64(byte_index)]) << num_pending
+            num_pending += 8
+            byte_index += 1
 
-        position = (bits[j] - j) << shift | pending & ((1 << shift) - 1)
-        if not last < position < length:
+        # The bitmap gives the high bits of the position. The entry's field has the low bits, its level and its sign.
+        position = (bits[j] - j) << shift | pending_bits & ((1 << shift) - 1)
+        if not last_position < position < length:
             return -1 - _BAD_POSITION
-        is_high = pending >> shift & 1
+        is_high = pending_bits >> shift & 1
         into[0][j] = start + position
-        into[1][j] = get_level(low + is_high * (high - low) | (pending >> (shift + 1) & 1) << 15)
+        into[1][j] = get_level(low_level + is_high * (high_level - low_level) | (pending_bits >> (shift + 1) & 1) << 15)
 
-        highs += is_high
-        last = position
-        pending >>= shift + 2
-        filled -= shift + 2
+        num_high += is_high
+        last_position = position
+        pending_bits >>= shift + 2
+        num_pending -= shift + 2
 
-    if pending or data[at:].any():
+    if pending_bits or data[byte_index:].any():
         return -1 - _BAD_PADDING
-    are_used = add_squares(low, count - highs, squares) and add_squares(high, highs, squares)
-    return int(count) if are_used and (low < high or not count) else -1 - _BAD_LEVEL
+    are_levels_valid = add_squares(low_level, count - num_high, squares) and add_squares(high_level, num_high, squares)
+    return int(count) if are_levels_valid and (low_level < high_level or not count) else -1 - _BAD_LEVEL
 
 
 @kernel
 def _add_entries(entries: Entries, places: Int64s, decoded: Sum) -> None:
-    """Write the ranges of ``decoded``, block by block, so that the entries meet numbers that are still in the cache."""
+    """Write the model plus the scaled sparse ``entries`` to ``decoded.out``, for the chunks at ``places``.
+
+    The model is copied block by block, so that a block is still in the processor's cache when its entries are added.
+    """
     for index in range(len(places)):
         _, first, count = places[index]
-        j = entries.ends[index]
+        entry = entries.ends[index]
         for start in range(first, first + count, BLOCK):
             length = min(BLOCK, first + count - start)
             out = view_part(decoded.out, start, length)
@@ -401,7 +452,7 @@ def _add_entries(entries: Entries, places: Int64s, decoded: Sum) -> None:
             for i in range(length):
                 out[i] = model[i] if len(model) else np.float32(0)
 
-            while j < entries.ends[index + 1] and entries.positions[np.uint64(j)] < start + length:
-                at = np.uint64(entries.positions[np.uint64(j)] - start)
-                out[at] += entries.values[np.uint64(j)] * decoded.scale
-                j += 1
+            while entry < entries.ends[index + 1] and entries.positions[np.uint64(entry)] < start + length:
+                offset = np.uint64(entries.positions[np.uint64(entry)] - start)
+                out[offset] += entries.values[np.uint64(entry)] * decoded.scale
+                entry += 1

@@ -75,15 +75,15 @@ class StepCoding:
         for_each_range(size, lambda start, stop: _subtract(target[start:stop], parent[start:stop]))
 
         if not self.codec.error_feedback:
-            rest = NOTHING
+            new_residual = NOTHING
         elif residual is None:
-            rest = np.zeros(size, np.float32)
+            new_residual = np.zeros(size, np.float32)
         else:
-            rest = checked(residual, np.float32, size, "rest").copy()
+            new_residual = checked(residual, np.float32, size, "rest").copy()
 
-        wanted = EncoderInput(read_only(target), NO_MODEL, rest)
-        chunks, _ = encode_chunks(wanted, self.layout, self.codec, self.chunk_size, NO_SUM)
-        return b"".join(chunks), rest if len(rest) else None
+        encoder_input = EncoderInput(read_only(target), NO_MODEL, new_residual)
+        chunks, _ = encode_chunks(encoder_input, self.layout, self.codec, self.chunk_size, NO_SUM)
+        return b"".join(chunks), new_residual if len(new_residual) else None
 
     def apply(self, parent: Float32s, step: bytes, out: Float32s | None = None) -> Float32s:
         """Return the model that a step leads to.

@@ -29,7 +29,8 @@ def is_masked_step_refused(
 ) -> bool:
     """Return whether the validators' losses refuse the model that a sum of masked updates gives (MASK-14).
 
-    A step that lowers the total of their losses is never refused, nor is any step if the backstop is turned off.
+    A step is taken if it lowers the total of their losses at a price that they accept (``_lowers_total_loss``), or if
+    the backstop is turned off. Otherwise it is refused if it is short, or if it breaks the limits on the loss.
 
     Args:
         state: The state in which the pass ended.
