@@ -435,9 +435,8 @@ def _draw_sites(sites: SiteTests | None, output: Path) -> Iterator[tuple[str, st
     shown_results = [result for result in sites.results if metric in result.values][: 2 * MAX_TRAINERS]
 
     title = f"{_to_words(metric).capitalize()} at each site"
-    labels = AxisLabels(
-        title, _to_words(metric), "", tuple(f"{result.site}, {result.model}" for result in shown_results)
-    )
+    bar_names = tuple(f"{result.site}, {result.model}" for result in shown_results)
+    labels = AxisLabels(title, x=_to_words(metric), y="", names=bar_names)
     values = [result.values[metric] for result in shown_results]
     # The model that the sites trained together gets the first colour, and each site's own model the second.
     colours = ["C0" if result.model == "together" else "C1" for result in shown_results]
@@ -573,9 +572,10 @@ def _describe_tests(summary: ChainSummary) -> list[tuple[str, str]]:
     last_text = f"{tested_blocks[-1].test[metric]:{number_format}}" if tested_blocks else "not measured"
 
     chain_metric = summary.metric
-    higher_is_better = (
-        chain_metric.higher_is_better if chain_metric and chain_metric.name == metric else _HIGHER_IS_BETTER.get(metric)
-    )
+    higher_is_better = _HIGHER_IS_BETTER.get(metric)
+    if chain_metric and chain_metric.name == metric:
+        higher_is_better = chain_metric.higher_is_better
+
     best_text = "-"
     if tested_blocks and higher_is_better is not None:
         choose_best = max if higher_is_better else min

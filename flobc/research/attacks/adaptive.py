@@ -53,10 +53,10 @@ def _descend(context: AttackContext, model: Vector, examples: Examples) -> Vecto
     """
     batch_size = _GRADIENT_BATCH_FACTOR * context.settings.batch_size
     plain_sgd = {"optimizer": "sgd", "momentum": 0.0, "weight_decay": 0.0, "epochs": 1}
-    return (
-        context.train(model, examples, learning_rate=_GRADIENT_LEARNING_RATE, batch_size=batch_size, **plain_sgd)
-        - model
+    new_model = context.train(
+        model, examples, learning_rate=_GRADIENT_LEARNING_RATE, batch_size=batch_size, **plain_sgd
     )
+    return new_model - model
 
 
 def _flip_labels(context: AttackContext, mean: Vector, _target: int) -> Vector:

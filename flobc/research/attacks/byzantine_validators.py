@@ -270,9 +270,8 @@ class _CopyLog:
             verdicts = pending[update].votes if update in pending else {}
             honest_key = self._choose_honest(verdicts)
             if honest_key is not None:
-                votes.append(
-                    Vote(update, verdicts[honest_key].score, verdicts[honest_key].fault, own_verdict.elapsed_ms)
-                )
+                honest_verdict = verdicts[honest_key]
+                votes.append(Vote(update, honest_verdict.score, honest_verdict.fault, own_verdict.elapsed_ms))
 
         if not votes:
             return None

@@ -36,9 +36,8 @@ class PartResults:
         targets: Mapping[int, float | None] = dict.fromkeys(results, self.part.target)
         if measure in BASELINE_MEASURES:  # each seed's target is then the baseline's value with the same seed
             point_by_axis = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
-            targets = self.get_values(
-                self.select_points(point_by_axis | self.part.baseline), BASELINE_MEASURES[measure]
-            )
+            baseline_points = self.select_points(point_by_axis | self.part.baseline)
+            targets = self.get_values(baseline_points, BASELINE_MEASURES[measure])
 
         values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
@@ -127,11 +126,9 @@ def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> C
     if stop_s < start_s:
         return Curve((), ())
 
-    xs = (
-        [start_s + (stop_s - start_s) * step / _TIME_CURVE_STEPS for step in range(_TIME_CURVE_STEPS + 1)]
-        if stop_s > start_s
-        else [start_s]
-    )
+    xs = [start_s]
+    if stop_s > start_s:
+        xs = [start_s + (stop_s - start_s) * step / _TIME_CURVE_STEPS for step in range(_TIME_CURVE_STEPS + 1)]
     estimates = [estimate_mean([_find_accuracy(tests, x) for tests in tests_by_seed], PERCENT) for x in xs]
     return Curve(tuple(xs), tuple(estimates))
 

@@ -99,9 +99,8 @@ class Adversary:
         self._waiting: list[WaitingAttacker] = []
         self._knowledge: dict[tuple[int, int], tuple[dict[str, Any], frozenset[bytes]]] = {}
 
-        self._examined_state: ChainState | None = (
-            None  # the last state in which ``step`` ran; None after any other change
-        )
+        # The last state in which ``step`` ran. Any other change resets it, so that ``step`` runs again.
+        self._examined_state: ChainState | None = None
         self._height = -1
         self._timer: object = None  # identifies the round's current timer
         self._ending_timer: object = None  # the last timer whose deadline is near
@@ -193,9 +192,8 @@ class Adversary:
         return decide(state.params.sync, replace(view, known=view_values)) is not None
 
     def _list_expected(self, state: ChainState) -> list[Update]:
-        arrived = describe_arrivals(
-            state.params, state.height, [payload.header for payload in self._arrived_payloads.values()]
-        )
+        headers = [payload.header for payload in self._arrived_payloads.values()]
+        arrived = describe_arrivals(state.params, state.height, headers)
         return arrived + [self._describe(state, attacker) for attacker in self._waiting]
 
     def _describe(self, state: ChainState, attacker: WaitingAttacker) -> Update:

@@ -675,9 +675,8 @@ def explain_stop(state: ChainState) -> str:
             "missing validators."
         )
 
-    voters = {key for pending_update in state.core.pending.values() for key in pending_update.votes} | set(
-        state.core.timeouts
-    )
+    voters = {key for pending_update in state.core.pending.values() for key in pending_update.votes}
+    voters |= set(state.core.timeouts)
     if len(voters) >= quorum and state.core.cohort is not None:
         return (
             f"The chain stopped at height {state.height}: secure aggregation needs the updates of "

@@ -417,12 +417,8 @@ def _needs_processes(request: RunRequest, shards: Shards) -> bool:
     task = request.task
     trainers_per_round = count_sample(request.settings.params.sync, request.settings.trainers)
     is_large_scenario = request.simulation is not None and trainers_per_round >= MIN_FOR_PROCESSES
-    if (
-        is_large_scenario
-        and request.is_task_named
-        and prefers_many(task, shards.test)
-        and request.settings.device == "cpu"
-    ):
+    is_on_cpu = request.settings.device == "cpu"
+    if is_large_scenario and request.is_task_named and prefers_many(task, shards.test) and is_on_cpu:
         return True
 
     # Worker processes would get a copy of the whole dataset with each call, and its open files cannot be copied.

@@ -140,9 +140,8 @@ class LeakageEvaluation:
         for victim in victims:
             key = self.chain.prepared.trainers[victim].public_key
             changes_by_victim = [known_change for known_change in known_changes if key in known_change.trainers]
-            if (
-                changes_by_victim
-            ):  # otherwise the update was rejected, so no model depends on it, and it cannot be decrypted
+            # There is no such change if the victim's update was rejected, and this party cannot decrypt it.
+            if changes_by_victim:
                 narrowest_change = min(changes_by_victim, key=lambda known_change: len(known_change.trainers))
                 results.append(self._attack_trainer(attack, victim, narrowest_change.change))
 

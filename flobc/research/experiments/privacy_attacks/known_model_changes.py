@@ -152,11 +152,8 @@ def list_changes(
 
     if unreadable_headers:
         unreadable_share = sum(weights[header.update_id] for header in unreadable_headers)
-        known_changes.append(
-            _build_known_change(
-                unreadable_headers, last.before, unexplained_change / np.float32(unreadable_share), training
-            )
-        )
+        mean_update = unexplained_change / np.float32(unreadable_share)
+        known_changes.append(_build_known_change(unreadable_headers, last.before, mean_update, training))
     return known_changes
 
 
