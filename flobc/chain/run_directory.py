@@ -306,7 +306,7 @@ def build_memory_stores(genesis: Genesis, *, keep_payloads: bool = True) -> Stor
 
 def open_residual_files(root: Path, trainer: int) -> ModelStore:
     """Return the store of one trainer's residuals below a directory."""
-    return FileModels(root / "residuals" / str(trainer), flush=False)
+    return FileModels(root / "residuals" / str(trainer), fsync=False)
 
 
 @contextmanager

@@ -37,7 +37,9 @@ class AttackSpec(Generic[A]):
 
 
 def split_share(text: str) -> AttackSpec[str]:
-    """Return the text before ``@``, and the nodes after it: 0.2, 20% or [0,3]. Without ``@``, it means all nodes.
+    """Split ``ATTACK@SHARE`` into the attack's text and the nodes that use it.
+
+    The share is a fraction (0.2 or 20%) or a list of nodes ([0,3]). Without ``@``, all nodes use the attack.
 
     Raises:
         UsageError: If the share is neither a list nor a fraction above 0 and at most 1.
@@ -51,7 +53,7 @@ def split_share(text: str) -> AttackSpec[str]:
     try:
         fraction = float(share.removesuffix("%")) / 100 if share.endswith("%") else float(share)
     except ValueError:
-        fraction = math.nan
+        fraction = math.nan  # fails the range check below
     if not 0.0 < fraction <= 1.0:
         raise UsageError(
             f"The fraction of {text!r} must be above 0 and at most 1, not {share!r}; to name nodes, write "
@@ -73,7 +75,7 @@ def parse_slowdown(text: str) -> AttackSpec[float]:
     try:
         factor = float(spec.attack)
     except ValueError:
-        factor = math.nan
+        factor = math.nan  # fails the range check below
 
     if not 1 < factor <= MAX_SLOWDOWN:
         raise UsageError(
@@ -94,9 +96,9 @@ def find_node(name: str, nodes: int, role: str, sites: Sequence[str]) -> int:
     Raises:
         UsageError: If there is no such node.
     """
-    shown = [show_text(site) for site in sites]  # a directory gives its sites in this form
-    if name and show_text(name) in shown:
-        return shown.index(show_text(name))
+    shown_sites = [show_text(site) for site in sites]  # the form of sites that come from a directory
+    if name and show_text(name) in shown_sites:
+        return shown_sites.index(show_text(name))
 
     takes_numbers = not any(site.isdecimal() for site in sites)
     if takes_numbers and name.isdecimal() and int(name) < nodes:
@@ -123,18 +125,20 @@ def choose_attackers(
     Raises:
         UsageError: If there are more attackers than nodes, or a name is unknown or repeated.
     """
-    ordered = sorted(specs, key=lambda spec: not spec.names)  # names first, so that no fraction takes a named node
-    validate_counts(ordered, nodes, role, what)
+    ordered_specs = sorted(
+        specs, key=lambda spec: not spec.names
+    )  # names first, so that no fraction takes a named node
+    validate_counts(ordered_specs, nodes, role, what)
 
     attacks: dict[int, A] = {}
-    for spec in ordered:
+    for spec in ordered_specs:
         if spec.names:
-            chosen = [find_node(name, nodes, role, sites) for name in spec.names]
+            attackers = [find_node(name, nodes, role, sites) for name in spec.names]
         else:
-            free = [index for index in range(nodes) if index not in attacks]
-            chosen = free[-spec.count_attackers(nodes) :]
+            honest_nodes = [index for index in range(nodes) if index not in attacks]
+            attackers = honest_nodes[-spec.count_attackers(nodes) :]
 
-        for index in chosen:
+        for index in attackers:
             if index in attacks:
                 raise UsageError(f"The {what} name {role} {index} twice, but it can have only one; name it once.")
             attacks[index] = spec.attack
@@ -168,8 +172,8 @@ def name_attackers(texts: Iterable[str], trainers: int, sites: Sequence[str] = (
     Raises:
         UsageError: If a share is invalid, or the attacks do not fit the trainers.
     """
-    chosen = choose_attackers(map(split_share, texts), trainers, "trainer", sites)
-    return {index: split_arguments(text)[0] for index, text in chosen.items()}
+    attack_texts = choose_attackers(map(split_share, texts), trainers, "trainer", sites)
+    return {index: split_arguments(text)[0] for index, text in attack_texts.items()}
 
 
 def choose_slowdowns(texts: Iterable[str], trainers: int, sites: Sequence[str] = ()) -> dict[int, float]:

@@ -30,5 +30,5 @@ def get_data_directory() -> Path:
         >>> from flobc import DataSource, get_data_directory
         >>> source = DataSource(get_data_directory())  # for a task's load, after `flobc data fetch`
     """
-    chosen = os.environ.get("FLOBC_DATA_DIR", "")
-    return expand_path(chosen) if chosen else get_data_home() / "data"
+    configured_path = os.environ.get("FLOBC_DATA_DIR", "")
+    return expand_path(configured_path) if configured_path else get_data_home() / "data"

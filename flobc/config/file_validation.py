@@ -47,20 +47,20 @@ class FileModel(BaseModel):
     @classmethod
     def _check_keys(cls, data: Any, info: ValidationInfo) -> Any:
         """Check the shape of a file's map, because pydantic's own errors do not tell what is allowed instead."""
-        if info.context is None:  # a program builds the model
+        if info.context is None:  # only ``read_model`` passes a context, so this data is not from a file
             return data
 
         annotations = {str(item.validation_alias or name): item.annotation for name, item in cls.model_fields.items()}
-        known = ", ".join(annotations)
+        allowed_keys = ", ".join(annotations)
         if len(annotations) > _MAX_LISTED_KEYS:
-            known = f"listed in {info.context['page']} and `flobc docs parameters`"
+            allowed_keys = f"listed in {info.context['page']} and `flobc docs parameters`"
 
         if not isinstance(data, dict):
-            raise ValueError(f"must be a map of keys, which are {known}.")
+            raise ValueError(f"must be a map of keys, which are {allowed_keys}.")
 
         for key, value in data.items():
             if key not in annotations:
-                raise _InvalidKey(key, f"is not a known key{suggest(key, annotations)} The keys are {known}.")
+                raise _InvalidKey(key, f"is not a known key{suggest(key, annotations)} The keys are {allowed_keys}.")
             if get_origin(annotations[key]) is tuple and not isinstance(value, list):
                 item = get_args(annotations[key])[0]
                 is_map = isinstance(item, type) and issubclass(item, FileModel)
@@ -93,6 +93,7 @@ def read_model(model: type[Model], source: SourceFile, root: Node) -> Model:
 
 
 def _translate(source: SourceFile, errors: ValidationError) -> UsageError:
+    """Return pydantic's first error as a UsageError that names the file, the line and the key."""
     error = errors.errors()[0]
     location = error["loc"]
     cause = error.get("ctx", {}).get("error")
@@ -124,15 +125,15 @@ def parse_value(kind: ValueType, value: object) -> Any:
     if not isinstance(value, str | list | dict):
         return value
 
-    given = require_text(value, kind.expected)
-    if len(given) > MAX_CHARACTERS:
-        raise ValueError(f"must be {kind.expected}, not {given[:MAX_CHARACTERS]}...")
+    text = require_text(value, kind.expected)
+    if len(text) > MAX_CHARACTERS:
+        raise ValueError(f"must be {kind.expected}, not {text[:MAX_CHARACTERS]}...")
 
     try:
-        return kind.read("", given)
+        return kind.read("", text)  # with an empty name, because the caller puts the key before the message
     except UsageError as error:
         sentence = str(error).lstrip()
-        raise ValueError(sentence if sentence.startswith("must be ") else f"cannot be {given!r}: {sentence}") from error
+        raise ValueError(sentence if sentence.startswith("must be ") else f"cannot be {text!r}: {sentence}") from error
 
 
 def require_text(value: object, expected: str) -> str:

@@ -30,10 +30,10 @@ Given = Mapping[str, Any]
 
 TRAINING = "local training"
 FEDERATION = "federation"
-_SHARE = "_ppm"
-_DURATION = "_ms"
+_SHARE_SUFFIX = "_ppm"
+_DURATION_SUFFIX = "_ms"
 _NORM_BITS = 24
-_PLACES = {"micro": 6, "pico": 12}
+_DECIMAL_PLACES = {"micro": 6, "pico": 12}
 _FIXED_BY_MASKING = ("sync", "scoring", "trust", "aggregator", "codec")
 """Rules that secure aggregation leaves no choice about (MASK-1), so no message may advise another one."""
 
@@ -68,7 +68,7 @@ class Parameter:
 
     @property
     def flag(self) -> str:
-        """The command-line option. That of an argument includes the rules that take it."""
+        """The command-line option. For an argument of a rule, it has the form ``--option rule:argument``."""
         option, _, argument = self.name.partition(".")
         flag = "--" + option.replace("_", "-")
         if not argument:
@@ -80,7 +80,9 @@ class Parameter:
     @property
     def help(self) -> str:
         """The description, with the arguments of the rules that this parameter chooses from."""
-        arguments = [item.flag.partition(" ")[2] + "=X" for item in PARAMETERS.values() if item.owner == self.name]
+        arguments = [
+            parameter.flag.partition(" ")[2] + "=X" for parameter in PARAMETERS.values() if parameter.owner == self.name
+        ]
 
         text = self.declared.description
         if arguments:
@@ -111,9 +113,10 @@ class Parameter:
 
     @property
     def is_steerable(self) -> bool:
-        """Whether this is a training setting that a plan can change.
+        """Whether this is a training setting that a plan can change while the chain runs.
 
-        The codec is chosen for one optimizer, and the backstop compares losses on one sample.
+        The optimizer cannot change, because the codec was chosen for it. The number of validation examples cannot
+        change, because the backstop compares losses that must be measured on the same sample.
         """
         return self.group == TRAINING and self.name not in ("optimizer", "validation_examples")
 
@@ -131,19 +134,35 @@ class Parameter:
         return self.declared.refused.get("system" if purpose in WITH_SERVICES else purpose)
 
     def explain_unread(self, values: Given) -> str | None:
-        """Return why nothing reads this parameter, or None if it is read. ``values`` are those of all parameters."""
-        unmet = next((each for each in self.declared.read_if if not _holds(each, values)), None)
-        if unmet is None:
+        """Return a message that says why this parameter has no effect, or None if it has one.
+
+        A parameter can declare conditions on other parameters, such as the rule to which it belongs. The message is
+        about the first condition that is not met.
+
+        Args:
+            values: The values of all parameters, by name.
+        """
+        unmet_condition = next(
+            (condition for condition in self.declared.read_if if not _holds(condition, values)), None
+        )
+        if unmet_condition is None:
             return None
 
-        other = PARAMETERS[unmet.parameter]
-        if values["secure_aggregation"] and other.name in _FIXED_BY_MASKING:
+        prerequisite = PARAMETERS[unmet_condition.parameter]
+        if values["secure_aggregation"] and prerequisite.name in _FIXED_BY_MASKING:
             return f"{self.flag} has no effect with --secure-aggregation; leave it out."
 
-        fitting = [each for each in other.kind.choices if (each in unmet.values) != unmet.is_negated]
-        remedy = f"choose {other.flag} {' or '.join(fitting)}" if fitting else f"set {other.flag}"
-        failure = unmet.failure or f"with {other.flag} {other.show(values[other.name])}; leave it out, or {remedy}"
-        return f"{self.flag} has no effect {failure}."
+        # The choices of the prerequisite with which the condition would be met.
+        choices = [
+            choice
+            for choice in prerequisite.kind.choices
+            if (choice in unmet_condition.values) != unmet_condition.is_negated
+        ]
+        remedy = f"choose {prerequisite.flag} {' or '.join(choices)}" if choices else f"set {prerequisite.flag}"
+        reason = unmet_condition.failure or (
+            f"with {prerequisite.flag} {prerequisite.show(values[prerequisite.name])}; leave it out, or {remedy}"
+        )
+        return f"{self.flag} has no effect {reason}."
 
     def read(self, value: Any) -> Any:
         """Return a value that a Python program gave, checked like the same text on the command line.
@@ -174,6 +193,7 @@ class Parameter:
 
 
 def _holds(condition: Condition, values: Given) -> bool:
+    """Return whether the parameters' ``values`` meet a condition, or its alternative ``otherwise``."""
     shown = PARAMETERS[condition.parameter].show(values[condition.parameter])
     holds = (shown in condition.values) != condition.is_negated
     return holds or (condition.otherwise is not None and _holds(condition.otherwise, values))
@@ -190,65 +210,75 @@ def spell(value: Any) -> str:
     return value.hex() if isinstance(value, bytes) else str(value)
 
 
-def build_kind(item: dataclasses.Field[Any]) -> ValueType:
-    """Return the kind of a declared field. If the declaration has no unit, the end of the field's name gives it."""
-    if item.metadata.get("kind"):
-        kind: ValueType = item.metadata["kind"]
+def build_kind(field: dataclasses.Field[Any]) -> ValueType:
+    """Return the ``ValueType`` that parses and shows the values of a declared dataclass field.
+
+    A kind in the field's metadata takes precedence. Otherwise the kind follows from the declared unit or choices, from
+    the field's type, or from the suffix of its name: ``_ppm`` for a share and ``_ms`` for a duration.
+    """
+    if field.metadata.get("kind"):
+        kind: ValueType = field.metadata["kind"]
         return kind
 
-    declared: Declaration = item.metadata["declared"]
-    field_type = get_type(item)
-    minimum = int(declared.minimum)
-    maximum = int(declared.maximum)
+    declaration: Declaration = field.metadata["declared"]
+    field_type = get_type(field)
+    minimum = int(declaration.minimum)
+    maximum = int(declaration.maximum)
 
-    if declared.unit == "switch":
-        return value_types.switch(*declared.choices)
-    if declared.unit == "halvings":
+    if declaration.unit == "switch":
+        return value_types.switch(*declaration.choices)
+    if declaration.unit == "halvings":
         return value_types.halvings(minimum, maximum)
-    if declared.unit == "norm":
+    if declaration.unit == "norm":
         return value_types.binary_fraction(_NORM_BITS, maximum)
-    if declared.choices:
-        return value_types.choice(*declared.choices)
+    if declaration.choices:
+        return value_types.choice(*declaration.choices)
 
     if field_type is bool:
         return value_types.switch(True, False)
     if field_type is float:
-        return value_types.number(declared.minimum, above=declared.above)
+        return value_types.number(declaration.minimum, above=declaration.above)
 
     # The field holds a whole number, which may count fractions or milliseconds.
-    if declared.unit == "share" or item.name.endswith(_SHARE):
+    if declaration.unit == "share" or field.name.endswith(_SHARE_SUFFIX):
         return value_types.share(minimum, maximum)
-    if declared.unit in _PLACES:
-        return value_types.decimal(_PLACES[declared.unit], minimum, maximum)
-    if item.name.endswith(_DURATION):
+    if declaration.unit in _DECIMAL_PLACES:
+        return value_types.decimal(_DECIMAL_PLACES[declaration.unit], minimum, maximum)
+    if field.name.endswith(_DURATION_SUFFIX):
         return value_types.duration(minimum, maximum)
-    return value_types.heights() if declared.unit == "heights" else value_types.whole(minimum, maximum)
+    return value_types.heights() if declaration.unit == "heights" else value_types.whole(minimum, maximum)
 
 
 def list_parameters(holder: type[Any], path: str, group: str) -> Iterator[Parameter]:
-    """Yield a parameter for each declared field of the dataclass at ``path`` and of nested dataclasses."""
-    for item in dataclasses.fields(holder):
-        notes = item.metadata
-        if item.name == "params":
+    """Yield a parameter for each declared field of a dataclass and of its nested dataclasses.
+
+    Args:
+        holder: The dataclass.
+        path: The path of the dataclass in ``ResolvedSettings``, with a final dot; empty for the top level.
+        group: The heading in the help for the fields that declare no heading of their own.
+    """
+    for field in dataclasses.fields(holder):
+        metadata = field.metadata
+        if field.name == "params":
             yield from list_parameters(ChainParams, "params.", "chain")
-        elif item.name == "training":
+        elif field.name == "training":
             yield from list_parameters(TrainSettings, "training.", TRAINING)
-        elif "declared" not in notes and "group" in notes:
-            yield from list_parameters(item.default_factory, f"{path}{item.name}.", f"chain: {notes['group']}")  # type: ignore[arg-type]
-        elif "declared" in notes and notes["declared"].is_option:
-            yield _build_parameter(item, path, group)
+        elif "declared" not in metadata and "group" in metadata:  # a nested section of the chain's params
+            yield from list_parameters(field.default_factory, f"{path}{field.name}.", f"chain: {metadata['group']}")  # type: ignore[arg-type]
+        elif "declared" in metadata and metadata["declared"].is_option:
+            yield _build_parameter(field, path, group)
 
 
-def _build_parameter(item: dataclasses.Field[Any], path: str, group: str) -> Parameter:
-    declared: Declaration = item.metadata["declared"]
+def _build_parameter(field: dataclasses.Field[Any], path: str, group: str) -> Parameter:
+    declared: Declaration = field.metadata["declared"]
     return Parameter(
-        name=declared.name or item.name.removesuffix(_SHARE).removesuffix(_DURATION),
-        path=path + item.name,
-        kind=build_kind(item),
+        name=declared.name or field.name.removesuffix(_SHARE_SUFFIX).removesuffix(_DURATION_SUFFIX),
+        path=path + field.name,
+        kind=build_kind(field),
         declared=declared,
-        default=item.default,
-        group=item.metadata.get("group", group),
-        node=item.metadata.get("node", False),
+        default=field.default,
+        group=field.metadata.get("group", group),
+        node=field.metadata.get("node", False),
     )
 
 
@@ -257,41 +287,42 @@ def _accept_arguments(item: Parameter) -> Parameter:
     return dataclasses.replace(item, kind=dataclasses.replace(item.kind, parse=partial(_parse_rule, item)))
 
 
-def _parse_rule(item: Parameter, given: str) -> str:
-    name, colon, arguments = given.partition(":")
-    if item.declared.takes_plugin and name not in item.kind.choices and is_plugin(given, RULE_GROUP):
-        return given  # ``resolve`` finds its code
+def _parse_rule(parameter: Parameter, rule_text: str) -> str:
+    """Check the text ``RULE:key=value,...``, and return it with the standard name of the rule."""
+    name, colon, arguments = rule_text.partition(":")
+    if parameter.declared.takes_plugin and name not in parameter.kind.choices and is_plugin(rule_text, RULE_GROUP):
+        return rule_text  # ``resolve`` finds its code
 
-    rule = f"{item.kind.parse(name)}{colon}{arguments}"
-    _split_rule(item, rule)
+    rule = f"{parameter.kind.parse(name)}{colon}{arguments}"
+    _split_rule(parameter, rule)  # only to check the arguments
     return rule
 
 
-def _split_rule(item: Parameter, given: str) -> dict[str, Any]:
+def _split_rule(parameter: Parameter, rule_text: str) -> dict[str, Any]:
     """Return a rule and its arguments as values of parameters, or raise UsageError for an invalid argument."""
-    rule, _, text = given.partition(":")
-    if rule not in item.kind.choices:  # a plug-in keeps its arguments in its name
-        return {item.name: given}
+    rule, _, arguments_text = rule_text.partition(":")
+    if rule not in parameter.kind.choices:  # a plug-in keeps its arguments in its name
+        return {parameter.name: rule_text}
 
-    known = item.list_arguments(rule)
-    values = {item.name: rule}
-    for part in filter(None, text.split(",")):
+    arguments = parameter.list_arguments(rule)
+    values = {parameter.name: rule}
+    for part in filter(None, arguments_text.split(",")):
         key, _, value = part.partition("=")
-        if key not in known:
-            choices = f"Use {', '.join(known)}." if known else "It takes none."
-            raise UsageError(f"{item.flag} {rule} has no argument {key!r}{suggest(key, known)} {choices}")
-        if known[key].name in values:
-            raise UsageError(f"{item.flag} {given} has the argument {key} twice; give it once.")
-        values[known[key].name] = accept_plain(known[key].kind).read(f"{key} of {item.flag} {rule}", value)
+        if key not in arguments:
+            choices = f"Use {', '.join(arguments)}." if arguments else "It takes none."
+            raise UsageError(f"{parameter.flag} {rule} has no argument {key!r}{suggest(key, arguments)} {choices}")
+        if arguments[key].name in values:
+            raise UsageError(f"{parameter.flag} {rule_text} has the argument {key} twice; give it once.")
+        values[arguments[key].name] = accept_plain(arguments[key].kind).read(f"{key} of {parameter.flag} {rule}", value)
     return values
 
 
 _DECLARED = tuple(list_parameters(ResolvedSettings, "", ""))
 _TAKE_ARGUMENTS = {item.owner for item in _DECLARED if item.owner}
 _TAKE_PLUGINS = {item.name for item in _DECLARED if item.declared.takes_plugin}
-_RULES = _TAKE_ARGUMENTS | _TAKE_PLUGINS
+_RULE_PARAMETERS = _TAKE_ARGUMENTS | _TAKE_PLUGINS
 PARAMETERS: Mapping[str, Parameter] = {
-    item.name: _accept_arguments(item) if item.name in _RULES else item for item in _DECLARED
+    item.name: _accept_arguments(item) if item.name in _RULE_PARAMETERS else item for item in _DECLARED
 }
 """All parameters by name, including the arguments of rules."""
 OPTIONS: Mapping[str, Parameter] = {name: item for name, item in PARAMETERS.items() if not item.owner}
@@ -315,8 +346,10 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
     """
     for name in values:
         if name not in OPTIONS:
-            near = suggest(name, [*OPTIONS, *others])
-            raise UsageError(f"There is no parameter {name!r}{near} `flobc docs parameters` lists all parameters.")
+            suggestion = suggest(name, [*OPTIONS, *others])
+            raise UsageError(
+                f"There is no parameter {name!r}{suggestion} `flobc docs parameters` lists all parameters."
+            )
     return {name: OPTIONS[name].read(value) for name, value in values.items() if value is not None}
 
 
@@ -328,7 +361,7 @@ def expand_arguments(given: Given) -> dict[str, Any]:
     """
     values: dict[str, Any] = {}
     for name, value in given.items():
-        if name in _RULES:
+        if name in _RULE_PARAMETERS:
             values |= _split_rule(PARAMETERS[name], value)
         else:
             values[name] = value
@@ -341,17 +374,18 @@ def write_values(settings: ResolvedSettings, values: Given) -> ResolvedSettings:
     Raises:
         UsageError: If a value is outside its range, or contradicts another one.
     """
-    by_path = {item.path: values[name] for name, item in PARAMETERS.items()}
-    written: ResolvedSettings = _write(settings, "", by_path)
-    return written
+    by_path = {parameter.path: values[name] for name, parameter in PARAMETERS.items()}
+    new_settings: ResolvedSettings = _write(settings, "", by_path)
+    return new_settings
 
 
 def _write(holder: Any, path: str, by_path: Given) -> Any:
+    """Return a copy of the dataclass ``holder``, which is at ``path``, with the values that ``by_path`` has for it."""
     changes = {}
-    for item in dataclasses.fields(holder):
-        inner = getattr(holder, item.name)
-        if dataclasses.is_dataclass(inner):
-            changes[item.name] = _write(inner, f"{path}{item.name}.", by_path)
-        elif path + item.name in by_path:
-            changes[item.name] = by_path[path + item.name]
+    for field in dataclasses.fields(holder):
+        field_value = getattr(holder, field.name)
+        if dataclasses.is_dataclass(field_value):
+            changes[field.name] = _write(field_value, f"{path}{field.name}.", by_path)
+        elif path + field.name in by_path:
+            changes[field.name] = by_path[path + field.name]
     return dataclasses.replace(holder, **changes)

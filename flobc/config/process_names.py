@@ -46,6 +46,6 @@ def list_process_names(name: str) -> list[str]:
     >>> list_process_names("flobc-trainer-3.6#2")
     ['flobc-trainer-3.6', 'flobc-trainer-3']
     """
-    asked = get_asked_name(name)
-    process, _, number = asked.rpartition(".")
-    return [asked, process] if number.isdecimal() else [asked]
+    asked_name = get_asked_name(name)
+    process, _, number = asked_name.rpartition(".")
+    return [asked_name, process] if number.isdecimal() else [asked_name]

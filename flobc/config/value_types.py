@@ -56,28 +56,30 @@ class ValueType:
     minimum: float = -math.inf
     maximum: float = math.inf
 
-    def read(self, name: str, given: str) -> Any:
-        """Parse ``given``, the text that a user wrote for the option or key ``name``.
+    def read(self, name: str, raw_text: str) -> Any:
+        """Parse ``raw_text``, the text that a user wrote for the option or key ``name``.
 
         Raises:
             UsageError: If it is not of this kind. The message may suggest a correction.
         """
         try:
-            return self.parse(given)
+            return self.parse(raw_text)
         except ValueError:
-            shown = given if len(given) <= MAX_CHARACTERS else given[:MAX_CHARACTERS] + "..."
-            raise UsageError(f"{name} must be {self.expected}, not {shown!r}{self._suggest(given)}") from None
+            shown = raw_text if len(raw_text) <= MAX_CHARACTERS else raw_text[:MAX_CHARACTERS] + "..."
+            raise UsageError(f"{name} must be {self.expected}, not {shown!r}{self._suggest(raw_text)}") from None
 
-    def _suggest(self, given: str) -> str:
+    def _suggest(self, raw_text: str) -> str:
+        """Return the end of an error message: a guess at the intended choice or unit, or else a full stop."""
         if self.choices:
-            return suggest(given, self.choices)
-        if self.units and re.fullmatch(r"[0-9]+(\.[0-9]+)?", given):
-            return f"; did you mean {given}{self.units[0]}?"
+            return suggest(raw_text, self.choices)
+        if self.units and re.fullmatch(r"[0-9]+(\.[0-9]+)?", raw_text):
+            return f"; did you mean {raw_text}{self.units[0]}?"
 
-        match = _QUANTITY.fullmatch(given)
-        by_lower_case = {unit.lower(): unit for unit in self.units}
-        if match and match[2] not in self.units and match[2].lower() in by_lower_case:
-            return f"; did you mean {match[1]}{by_lower_case[match[2].lower()]}?"
+        # The unit may be right except for its case, as in 5mb/s.
+        match = _QUANTITY.fullmatch(raw_text)
+        units_by_lower_case = {unit.lower(): unit for unit in self.units}
+        if match and match[2] not in self.units and match[2].lower() in units_by_lower_case:
+            return f"; did you mean {match[1]}{units_by_lower_case[match[2].lower()]}?"
         return "."
 
 
@@ -90,7 +92,7 @@ def duration(min_ms: int = 0, max_ms: int = _YEAR_MS) -> ValueType:
     limits = []
     if min_ms:
         limits.append(f"at least {_show(min_ms, _MS)}")
-    if max_ms < _YEAR_MS and max_ms % _HOUR_MS == 0:  # a limit that the user chose, unlike the default
+    if max_ms < _YEAR_MS and max_ms % _HOUR_MS == 0:  # only a limit of whole hours below the default is mentioned
         limits.append(f"at most {_show(max_ms, _MS)}")
 
     subject = f"a time of {' and '.join(limits)}" if limits else "a time"
@@ -119,10 +121,10 @@ def share(min_ppm: int = 0, max_ppm: int = PPM) -> ValueType:
 def whole(minimum: int, maximum: int = 10**9, metavar: str = "N") -> ValueType:
     """Return the kind for whole numbers from ``minimum`` to ``maximum``."""
 
-    def parse(given: str) -> int:
-        if not re.fullmatch(r"[0-9]{1,20}", given) or not minimum <= int(given) <= maximum:
+    def parse(raw_text: str) -> int:
+        if not re.fullmatch(r"[0-9]{1,20}", raw_text) or not minimum <= int(raw_text) <= maximum:
             raise ValueError
-        return int(given)
+        return int(raw_text)
 
     expected = f"a whole number from {minimum} to {show_bound(maximum)}"
     return ValueType(metavar, expected, parse, minimum=minimum, maximum=maximum)
@@ -130,15 +132,15 @@ def whole(minimum: int, maximum: int = 10**9, metavar: str = "N") -> ValueType:
 
 def heights() -> ValueType:
     """Return the kind for a number of blocks, or ``unbounded``."""
-    count = whole(0, UNBOUNDED_STALENESS)
+    count_kind = whole(0, UNBOUNDED_STALENESS)
     return ValueType(
         "N",
         "a whole number or unbounded",
-        parse=lambda given: UNBOUNDED_STALENESS if given == "unbounded" else count.parse(given),
+        parse=lambda raw_text: UNBOUNDED_STALENESS if raw_text == "unbounded" else count_kind.parse(raw_text),
         show=lambda value: "unbounded" if value == UNBOUNDED_STALENESS else str(value),
         choices=("unbounded",),
-        minimum=count.minimum,
-        maximum=count.maximum,
+        minimum=count_kind.minimum,
+        maximum=count_kind.maximum,
     )
 
 
@@ -149,9 +151,9 @@ def number(minimum: float = 0.0, maximum: float = math.inf, *, above: bool = Fal
     """
     up_to = "" if maximum == math.inf else f" and up to {maximum:g}"
 
-    def parse(given: str) -> float:
+    def parse(raw_text: str) -> float:
         try:
-            value = float(Decimal(given))
+            value = float(Decimal(raw_text))
         except InvalidOperation:
             raise ValueError from None
         if not (math.isfinite(value) and minimum <= value <= maximum) or (above and value == minimum):
@@ -167,9 +169,9 @@ def decimal(places: int, minimum: int, maximum: int) -> ValueType:
     """Return the kind for decimal numbers that are stored as whole numbers of 10^-``places``, from ``minimum``."""
     scale = 10**places
 
-    def parse(given: str) -> int:
+    def parse(raw_text: str) -> int:
         try:
-            value = Decimal(given) * scale
+            value = Decimal(raw_text) * scale
         except InvalidOperation:
             raise ValueError from None
         if not value.is_finite() or value != int(value) or not minimum <= value <= maximum:
@@ -200,11 +202,11 @@ _SYNONYMS = {
 def choice(*names: str) -> ValueType:
     """Return the kind for values that must be one of ``names``, or a well-known synonym of one."""
 
-    def parse(given: str) -> str:
-        name = given if given in names else _SYNONYMS.get(given.lower())
+    def parse(raw_text: str) -> str:
+        name = raw_text if raw_text in names else _SYNONYMS.get(raw_text.lower())
         if name not in names:
             raise ValueError
-        return names[names.index(name)]  # a plain str, also if ``given`` remembers its place in a file
+        return names[names.index(name)]  # a plain str, even if ``raw_text`` remembers its place in a file
 
     return ValueType("|".join(names), f"one of {', '.join(names)}", parse, choices=names)
 
@@ -212,8 +214,8 @@ def choice(*names: str) -> ValueType:
 def device() -> ValueType:
     """Return the kind for the device of a node. ``gpu`` is a synonym of ``cuda``."""
 
-    def parse(given: str) -> str:
-        name = given.lower().replace("gpu", "cuda")
+    def parse(raw_text: str) -> str:
+        name = raw_text.lower().replace("gpu", "cuda")
         if not re.fullmatch(DEVICE_PATTERN, name):
             raise ValueError
         return name
@@ -230,7 +232,7 @@ def switch(on: object, off: object) -> ValueType:
     return ValueType(
         "true|false",
         "true or false",
-        parse=lambda given: values[SWITCH_WORDS.index(given)],
+        parse=lambda raw_text: values[SWITCH_WORDS.index(raw_text)],
         show=lambda value: SWITCH_WORDS[values.index(value)],
         choices=SWITCH_WORDS,
     )
@@ -239,11 +241,11 @@ def switch(on: object, off: object) -> ValueType:
 def halvings(minimum: int, maximum: int) -> ValueType:
     """Return the kind for the factors 1, 0.5, 0.25 and so on. Values are the number of halvings, within this range."""
     factors = [2.0**-count for count in range(maximum + 1)]
-    first = ", ".join(f"{factor:g}" for factor in factors[minimum : minimum + 3])
+    first_factors = ", ".join(f"{factor:g}" for factor in factors[minimum : minimum + 3])
     return ValueType(
         "X",
-        f"{first} or a further half, down to 2^-{maximum}",
-        parse=lambda given: factors.index(float(given), minimum),
+        f"{first_factors} or a further half, down to 2^-{maximum}",
+        parse=lambda raw_text: factors.index(float(raw_text), minimum),
         show=lambda count: f"{Decimal(factors[count]):f}",
     )
 
@@ -256,7 +258,7 @@ def binary_fraction(bits: int, maximum: int) -> ValueType:
     numbers = number(0, maximum >> bits)
     return replace(
         numbers,
-        parse=lambda given: math.ceil(math.ldexp(numbers.parse(given), bits)),
+        parse=lambda raw_text: math.ceil(math.ldexp(numbers.parse(raw_text), bits)),
         show=lambda value: repr(math.ldexp(value, -bits)).removesuffix(".0"),
     )
 
@@ -264,11 +266,11 @@ def binary_fraction(bits: int, maximum: int) -> ValueType:
 def text(expected: str, check: Callable[[str], object] = len, *, metavar: str = "TEXT") -> ValueType:
     """Return the kind for texts that are not empty. ``check`` raises UsageError for an invalid text."""
 
-    def parse(given: str) -> str:
-        if not given:
+    def parse(raw_text: str) -> str:
+        if not raw_text:
             raise ValueError
-        check(given)
-        return given
+        check(raw_text)
+        return raw_text
 
     return ValueType(metavar, expected, parse)
 
@@ -276,8 +278,8 @@ def text(expected: str, check: Callable[[str], object] = len, *, metavar: str = 
 def digest(metavar: str = "DIGEST") -> ValueType:
     """Return the kind for SHA-256 digests and public keys, which users write in hex."""
 
-    def parse(given: str) -> bytes:
-        value = bytes.fromhex(given)
+    def parse(raw_text: str) -> bytes:
+        value = bytes.fromhex(raw_text)
         if len(value) != 32:
             raise ValueError
         return value
@@ -293,10 +295,10 @@ _SIZE = whole(0, 10**15)
 def sizes() -> ValueType:
     """Return the kind for the trainers' numbers of examples, in their order. Values are texts such as ``900,100``."""
 
-    def parse(given: str) -> str:
-        if given in (NO_SIZES, SHARD_SIZES):
-            return given
-        parts = given.strip("[]()").split(",")  # a list of a Python program arrives with its brackets
+    def parse(raw_text: str) -> str:
+        if raw_text in (NO_SIZES, SHARD_SIZES):
+            return raw_text
+        parts = raw_text.strip("[]()").split(",")  # a list of a Python program arrives with its brackets
         return ",".join(str(_SIZE.parse(part.strip())) for part in parts)
 
     expected = f"a whole number for each trainer, such as 900,100, or {SHARD_SIZES} or {NO_SIZES}"
@@ -309,13 +311,13 @@ NO_TRAINERS = "none"
 def names(expected: str) -> ValueType:
     """Return the kind for a set of names. Values are sorted texts such as ``north,south``, or ``NO_TRAINERS``."""
 
-    def parse(given: str) -> str:
-        parts = [part.strip() for part in given.split(",")]
-        if given.startswith(("[", "(")):  # a list of a Python program arrives as its text
+    def parse(raw_text: str) -> str:
+        parts = [part.strip() for part in raw_text.split(",")]
+        if raw_text.startswith(("[", "(")):  # a list of a Python program arrives as its text
             with contextlib.suppress(SyntaxError, TypeError, ValueError):
-                parts = [str(part) for part in ast.literal_eval(given)]
+                parts = [str(part) for part in ast.literal_eval(raw_text)]
         if not all(parts):
-            raise ValueError(given)
+            raise ValueError(raw_text)
         return ",".join(sorted(set(parts))) or NO_TRAINERS
 
     return ValueType("LIST", f"{expected} with commas between them, or {NO_TRAINERS}", parse)
@@ -324,46 +326,54 @@ def names(expected: str) -> ValueType:
 def path(metavar: str = "PATH") -> ValueType:
     """Return the kind for paths. Values are absolute, and ``~`` is replaced by the user's home directory."""
 
-    def parse(given: str) -> Path:
+    def parse(raw_text: str) -> Path:
         try:
-            return expand_path(given)
+            return expand_path(raw_text)
         except UsageError as error:  # ``ValueType.read`` reports it with the option's name
             raise ValueError from error
 
     return ValueType(metavar, "a path", parse, lambda value: "none" if value is None else str(value))
 
 
-def expand_path(given: str) -> Path:
+def expand_path(raw_text: str) -> Path:
     """Return an absolute path with ``~`` expanded.
 
     Raises:
         UsageError: If it is empty, or names the home directory of an unknown user.
     """
-    if not given:  # usually from an unset variable in a script, so it must not mean the working directory
+    if not raw_text:  # usually from an unset variable in a script, so it must not mean the working directory
         raise UsageError("A path must not be empty; write . for the directory you are in.")
     try:
-        return Path(given).expanduser().absolute()
+        return Path(raw_text).expanduser().absolute()
     except RuntimeError as error:
-        raise UsageError(f"Cannot find the home directory in {given!r}; write the path in full.") from error
+        raise UsageError(f"Cannot find the home directory in {raw_text!r}; write the path in full.") from error
 
 
 def accept_plain(kind: ValueType) -> ValueType:
-    """Return the kind for a command-line option. There, a number without a unit means seconds, or a part of 1."""
+    """Return a kind that also accepts a number without a unit, as command-line options do.
+
+    For a duration, ``10`` then means ``10s``. For a share, ``0.3`` means ``30%``. Other kinds are returned unchanged.
+    """
     unit = kind.units[0] if kind.units else ""
     factor = {"s": 1, "%": 100}.get(unit)
     if factor is None:
         return kind
 
-    def parse(given: str) -> Any:
-        is_plain = re.fullmatch(r"[0-9]+(\.[0-9]+)?", given)
-        return kind.parse(f"{Decimal(given) * factor:f}{unit}" if is_plain else given)
+    def parse(raw_text: str) -> Any:
+        is_plain = re.fullmatch(r"[0-9]+(\.[0-9]+)?", raw_text)
+        return kind.parse(f"{Decimal(raw_text) * factor:f}{unit}" if is_plain else raw_text)
 
     return replace(kind, parse=parse)
 
 
 def _quantity(metavar: str, expected: str, sizes: dict[str, int], minimum: int, maximum: int) -> ValueType:
-    def parse(given: str) -> int:
-        match = _QUANTITY.fullmatch(given)
+    """Return the kind for a number with a unit, such as ``200ms``.
+
+    ``sizes`` gives the size of each unit in the base unit. Values and both limits are whole numbers of the base unit.
+    """
+
+    def parse(raw_text: str) -> int:
+        match = _QUANTITY.fullmatch(raw_text)
         if not match or match[2] not in sizes:
             raise ValueError
         value = Decimal(match[1]) * sizes[match[2]]
@@ -377,7 +387,7 @@ def _quantity(metavar: str, expected: str, sizes: dict[str, int], minimum: int, 
 
 def _show(value: int, sizes: dict[str, int]) -> str:
     """Return a quantity as text, in the largest unit that gives a whole number, or else in the smallest unit."""
-    ascending = sorted(sizes, key=lambda name: sizes[name])
-    fitting = [name for name in ascending if value and value % sizes[name] == 0]
-    unit = fitting[-1] if fitting else ascending[0]
+    ascending_units = sorted(sizes, key=lambda name: sizes[name])
+    whole_units = [name for name in ascending_units if value and value % sizes[name] == 0]
+    unit = whole_units[-1] if whole_units else ascending_units[0]
     return f"{Decimal(value) / sizes[unit]:f}{unit}"

@@ -138,12 +138,12 @@ def build_data(source: SourceFile, root: Node) -> Located:
         data: _Text | _List | _Map
         if isinstance(node, yaml.MappingNode):
             data = _Map()
-            for name, value in node.value:
-                key = str(name.value)[:MAX_CHARACTERS] if isinstance(name, yaml.ScalarNode) else "?"
+            for key_node, value_node in node.value:
+                key = str(key_node.value)[:MAX_CHARACTERS] if isinstance(key_node, yaml.ScalarNode) else "?"
                 key_path = join_path(path, key)
-                source.lines[key_path] = name.start_mark.line + 1
+                source.lines[key_path] = key_node.start_mark.line + 1
                 source.require(key not in data, key_path, "is given twice; leave one of them out.")
-                data[key] = convert(key_path, value, (*parents, node))
+                data[key] = convert(key_path, value_node, (*parents, node))
         elif isinstance(node, yaml.SequenceNode):
             data = _List()
             for index, item in enumerate(node.value):
@@ -164,11 +164,15 @@ def merge(base: Node, over: Node) -> Node:
     if not isinstance(base, yaml.MappingNode) or not isinstance(over, yaml.MappingNode):
         return over
 
-    merged = {name.value: (name, value) for name, value in base.value}
-    for name, value in over.value:
-        before = merged.get(name.value)
-        merged[name.value] = (name, value if before is None else merge(before[1], value))
-    return yaml.MappingNode(base.tag, list(merged.values()), base.start_mark, base.end_mark, flow_style=False)
+    # The ``value`` of a map is a list of pairs of nodes, and the ``value`` of a key's node is its text.
+    pairs_by_key = {key_node.value: (key_node, value_node) for key_node, value_node in base.value}
+    for key_node, value_node in over.value:
+        if key_node.value in pairs_by_key:
+            _, base_value_node = pairs_by_key[key_node.value]
+            pairs_by_key[key_node.value] = (key_node, merge(base_value_node, value_node))
+        else:
+            pairs_by_key[key_node.value] = (key_node, value_node)
+    return yaml.MappingNode(base.tag, list(pairs_by_key.values()), base.start_mark, base.end_mark, flow_style=False)
 
 
 def build_node(data: Any) -> Node:

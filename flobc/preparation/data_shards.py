@@ -120,9 +120,11 @@ class Shards:
         return notes
 
     def _describe_coverage(self) -> str:
-        """Return whether the examples that no trainer has cover the trainers' groups."""
-        tested = self.test_groups
-        if tested is not None and not all(np.isin(names, tested).all() for names in get_groups(self.trainers)):
+        """Return a sentence that says whether the test and validation data have examples of the trainers' groups."""
+        test_groups = self.test_groups
+        if test_groups is not None and not all(
+            np.isin(names, test_groups).all() for names in get_groups(self.trainers)
+        ):
             return "The test set lacks some of these groups"
 
         is_iid = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
@@ -164,18 +166,24 @@ class Shards:
         return accuracies
 
     def _measure_by_class(self, task: Task, vector: Vector) -> list[float] | None:
+        """Return, for each trainer, the mean of the test accuracies per class, weighted by its shard's class counts.
+
+        Returns None if the labels are not classes, or if a shard has none of the test set's classes.
+        """
         test = self.test
-        if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":
+        if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":  # integer, unsigned or boolean
             return None
 
         classes = np.unique(test.labels)
-        # (trainers, classes)
-        counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in self.trainers])
-        if not counts.sum(axis=1).all():
+        # How often each class occurs in each shard, of shape (trainers, classes).
+        class_counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in self.trainers])
+        if not class_counts.sum(axis=1).all():
             return None
 
-        by_class = [task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes]
-        return [float(np.average(by_class, weights=row)) for row in counts]
+        class_accuracies = [
+            task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes
+        ]
+        return [float(np.average(class_accuracies, weights=shard_counts)) for shard_counts in class_counts]
 
 
 def get_groups(shards: Sequence[Examples]) -> list[list[str]]:
@@ -187,15 +195,19 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
     """Return the sentences about the data that a command prints before it starts a chain.
 
     Args:
-        settings: Say whether the nodes are sites, and what that means for scores.
-        task: May have notes on how it read the data.
+        settings: The chain's settings, which say whether the nodes are sites and how updates are scored.
+        task: The chain's task, which may have notes on how it read the data.
         shards: The nodes' data, which ``Shards.describe`` describes.
-        genesis: Gives the size of the validators' sample.
+        genesis: The chain's genesis, which gives the size of the validators' sample.
     """
     notes = shards.describe(task)
-    size = get_sample_size(genesis)
-    if size and isinstance(shards.validators, LazyShards) and max(map(len, shards.validators.rows)) > size:
-        notes.append(describe_sample(size))
+    sample_size = get_sample_size(genesis)
+    if (
+        sample_size
+        and isinstance(shards.validators, LazyShards)
+        and max(map(len, shards.validators.rows)) > sample_size
+    ):
+        notes.append(describe_sample(sample_size))
 
     if settings.known_to_differ != NO_TRAINERS:
         notes.append(f"known to differ, so low scores cost no trust: {settings.known_to_differ}")
@@ -213,8 +225,8 @@ def list_data_notes(settings: ResolvedSettings, task: Task, shards: Shards, gene
 
 def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
     groups = get_groups(shards)
-    shown = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
-    return [*shown, "..."] if len(groups) > _SHOWN_GROUPS else shown
+    descriptions = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
+    return [*descriptions, "..."] if len(groups) > _SHOWN_GROUPS else descriptions
 
 
 def build_training_shards(task: Task, assignment: ShardAssignment) -> Shards:
@@ -273,8 +285,8 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
     """Return a validator's shard. The validator also gets this shard in a run in one process.
 
     Args:
-        task: Loads the data set.
-        assignment: How to divide it among the validators, and which shard is this one's.
+        task: The task that loads the data set.
+        assignment: The division of the data among the validators, and the index of this validator's shard.
         trainers: The number of trainers in the genesis. A task that divides its data itself makes this many parts.
     """
     if has_capability(task, PartitionedTask):
@@ -366,13 +378,17 @@ def _deal_training(splits: Splits, shards: int, partition: str, seed: int) -> La
 
 
 def _deal_by_site(splits: Splits, trainers: LazyShards, seed: int) -> LazyShards:
-    """Give each validator the groups, the mix of labels and the share of the data that its trainer has."""
+    """Divide the validation data so that validator i gets data like that of trainer i.
+
+    Each validator gets the groups, the mix of labels and the share of the data that its trainer has. A stratum is the
+    group or class by which the scheme divides an example.
+    """
     scheme = trainers.scheme
     if scheme.name == "shared":
         return deal_examples(splits.validation, len(trainers), "shared", seed, None)
 
-    trained, validated = np.split(_find_strata(splits, scheme), [len(splits.train)])
-    rows = assign_in_proportion(validated, [trained[shard_rows] for shard_rows in trainers.rows], seed)
+    training_strata, validation_strata = np.split(_find_strata(splits, scheme), [len(splits.train)])
+    rows = assign_in_proportion(validation_strata, [training_strata[shard_rows] for shard_rows in trainers.rows], seed)
 
     for site, site_rows in enumerate(rows):
         if not len(site_rows):
@@ -385,7 +401,10 @@ def _deal_by_site(splits: Splits, trainers: LazyShards, seed: int) -> LazyShards
 
 
 def _find_strata(splits: Splits, scheme: ShardScheme) -> Indices:
-    """Return the group or class by which the scheme divides each training example, and then each validation example."""
+    """Return the number of each example's group or class, whichever the scheme divides by.
+
+    The result lists all training examples first, followed by all validation examples.
+    """
     if scheme.name != "groups":
         labels = np.concatenate([read_labels(splits.train, scheme), read_labels(splits.validation, scheme)])
         classes = find_classes(labels)
@@ -402,22 +421,30 @@ def _find_strata(splits: Splits, scheme: ShardScheme) -> Indices:
     return group_numbers
 
 
-def _deal_validation(splits: Splits, shards: int, trainer_partition: str, partition: str, seed: int) -> LazyShards:
+def _deal_validation(
+    splits: Splits, num_validators: int, trainer_partition: str, partition: str, seed: int
+) -> LazyShards:
+    """Divide the validation data among ``num_validators`` validators by the scheme ``partition``.
+
+    ``trainer_partition`` is used only if the division is by site, where each validator's data follows its trainer's.
+    """
     if partition == BY_SITE:
-        trainers = _deal_training(splits, shards, trainer_partition, seed)
+        trainers = _deal_training(splits, num_validators, trainer_partition, seed)
         return _deal_by_site(splits, trainers, derive_seed(seed, "validation shards"))
 
     groups = splits.validation_groups
-    count = 0 if groups is None else len(np.unique(groups))
-    if partition == "groups" and count < shards:
+    num_groups = 0 if groups is None else len(np.unique(groups))
+    if partition == "groups" and num_groups < num_validators:
         raise UsageError(
-            f"With --validator-partition groups, each of the {shards} validators needs a group, but the validation "
-            f"data has {count}; use fewer validators, --partition-by for a table, or validation_groups in your own "
-            "Splits."
+            f"With --validator-partition groups, each of the {num_validators} validators needs a group, but the "
+            f"validation data has {num_groups}; use fewer validators, --partition-by for a table, or "
+            "validation_groups in your own Splits."
         )
 
     try:
-        return deal_examples(splits.validation, shards, partition, derive_seed(seed, "validation shards"), groups)
+        return deal_examples(
+            splits.validation, num_validators, partition, derive_seed(seed, "validation shards"), groups
+        )
     except UsageError as error:
         if partition == "iid":
             raise

@@ -109,7 +109,7 @@ def prepare_chain(
 
     Args:
         settings: The result of ``resolve``.
-        task: Describes the model, and computes the first one.
+        task: The task, which describes the model and computes its initial weights.
         keys: The trainers' and the validators' keys. By default, they are derived from the seed.
         shards: The nodes' data. It saves loading the data again, and names the trainers after their sites.
         given_names: The user's names for the nodes, which replace all others.
@@ -123,11 +123,11 @@ def prepare_chain(
 
     trainer_keys = [trainer.public_key for trainer in trainers]
     validator_keys = [validator.public_key for validator in validators]
-    genesis, initial = build_genesis(settings, task, trainer_keys, validator_keys, agreements, names)
+    genesis, initial_model = build_genesis(settings, task, trainer_keys, validator_keys, agreements, names)
     warn_of_single_step(settings.training, settings.params)
 
-    fitted = fit_to_model(settings, task, genesis.model)
-    return PreparedChain(task, fitted, genesis, initial, trainers, validators, names)
+    fitted_settings = fit_to_model(settings, task, genesis.model)
+    return PreparedChain(task, fitted_settings, genesis, initial_model, trainers, validators, names)
 
 
 def warn_of_single_step(training: TrainSettings, params: ChainParams) -> None:
@@ -146,8 +146,8 @@ def find_agreements(
     """Return what the settings say about single trainers, by their keys instead of their numbers or sites.
 
     Args:
-        settings: Have ``sizes`` and ``known_to_differ``.
-        task: Loads the data, if that is needed and ``shards`` is None.
+        settings: The settings with ``sizes`` and ``known_to_differ``.
+        task: The task that loads the data, if the data is needed and ``shards`` is None.
         trainers: The trainers, in the order of their numbers.
         shards: The nodes' data, if it is loaded.
 
@@ -155,47 +155,57 @@ def find_agreements(
         ParameterError: If a name is not that of a site, or could mean several.
     """
     keys = [trainer.public_key for trainer in trainers]
-    names = [] if settings.known_to_differ == NO_TRAINERS else settings.known_to_differ.split(",")
+    differing_names = [] if settings.known_to_differ == NO_TRAINERS else settings.known_to_differ.split(",")
 
-    data: Sequence[Examples] = ()
-    if settings.sizes == SHARD_SIZES or (names and settings.partition == "groups"):
-        data = (shards or build_shards(settings, task)).trainers
+    # Only the data knows the shards' true sizes and the sites' names.
+    trainer_shards: Sequence[Examples] = ()
+    if settings.sizes == SHARD_SIZES or (differing_names and settings.partition == "groups"):
+        trainer_shards = (shards or build_shards(settings, task)).trainers
 
-    groups = get_groups(data)
-    numbers = _find_trainers(names, groups) if groups else [int(name) for name in names]
-    differing = [keys[number] for number in numbers]
+    groups = get_groups(trainer_shards)
+    differing_numbers = _find_trainers(differing_names, groups) if groups else [int(name) for name in differing_names]
+    differing_keys = [keys[number] for number in differing_numbers]
 
     if settings.sizes == NO_SIZES:
-        return Agreements({}, differing)
-    sizes = map(len, data) if settings.sizes == SHARD_SIZES else map(int, settings.sizes.split(","))
-    return Agreements(dict(zip(keys, sizes, strict=True)), differing)
+        return Agreements({}, differing_keys)
+    sizes = map(len, trainer_shards) if settings.sizes == SHARD_SIZES else map(int, settings.sizes.split(","))
+    return Agreements(dict(zip(keys, sizes, strict=True)), differing_keys)
 
 
 def _find_trainers(names: Sequence[str], groups: Sequence[Sequence[str]]) -> list[int]:
-    """Return the numbers of the trainers that have the named sites.
+    """Return the numbers of the trainers that have the sites which --known-to-differ names.
 
-    A site's name may contain commas, at which the option's value was split. So ``names`` must have all of its parts.
+    The option's value was split at its commas, but a site's name may contain commas too. So a site counts as named if
+    ``names`` has every part of its name.
+
+    Args:
+        names: The parts of the option's value.
+        groups: The names of each trainer's sites, in the order of the trainers' numbers.
+
+    Raises:
+        ParameterError: If a name belongs to no site, or it is unclear whether a site is meant.
     """
-    by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
-    parts = {site: {part.strip() for part in site.split(",")} for site in by_site}
-    named = [site for site in by_site if parts[site].issubset(names)]
-    uses = Counter(part for site in named for part in parts[site])
+    trainer_by_site = {str(site): index for index, sites in enumerate(groups) for site in sites}
+    name_parts = {site: {part.strip() for part in site.split(",")} for site in trainer_by_site}
+    named_sites = [site for site in trainer_by_site if name_parts[site].issubset(names)]
+    sites_per_part = Counter(part for site in named_sites for part in name_parts[site])
 
-    unknown = ",".join(name for name in names if name not in uses)
-    if unknown:
-        shown = ", ".join(sorted(by_site)[:10]) + (", ..." if len(by_site) > 10 else "")
+    unknown_names = ",".join(name for name in names if name not in sites_per_part)
+    if unknown_names:
+        shown_sites = ", ".join(sorted(trainer_by_site)[:10]) + (", ..." if len(trainer_by_site) > 10 else "")
         raise ParameterError(
             "known_to_differ",
-            f"--known-to-differ names {unknown!r}, but the data has no such site; choose from {shown}.",
+            f"--known-to-differ names {unknown_names!r}, but the data has no such site; choose from {shown_sites}.",
         )
 
-    for site in named:
-        if all(uses[part] > 1 for part in parts[site]):
+    # A site is ambiguous if every part of its name also belongs to another named site.
+    for site in named_sites:
+        if all(sites_per_part[part] > 1 for part in name_parts[site]):
             raise ParameterError(
                 "known_to_differ",
                 f"--known-to-differ may or may not mean {site!r}; remove commas from the sites' names.",
             )
-    return [by_site[site] for site in named]
+    return [trainer_by_site[site] for site in named_sites]
 
 
 def build_genesis(
@@ -210,7 +220,7 @@ def build_genesis(
 
     Args:
         settings: The result of ``resolve``. They are fitted to the model here.
-        task: Describes the model, and computes the first one. It may load data for this.
+        task: The task, which describes the model and computes its initial weights. It may load data for this.
         trainers: The public keys of the founding trainers, in any order.
         validators: The public keys of the validators, in any order.
         agreements: The trainers' agreed sizes, and which are known to differ.
@@ -236,12 +246,14 @@ def build_genesis(
     validate_agreements(params, "genesis")
     validator_keys = tuple(sorted(validators))
     trainer_keys = tuple(sorted(trainers))
-    validate_protection(params, len(validator_keys) or None)  # a proposal has none yet
+    num_validators = len(validator_keys) if validator_keys else None  # unknown for a proposal, which has no keys yet
+    validate_protection(params, num_validators)
 
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
-    metric = get_chain_metric(task)  # while a script still runs; the next two lines may stop it
+    # A task that is a script must be asked for its metric while its process runs. The two later calls may stop it.
+    metric = get_chain_metric(task)
     rehearse_export(task, settings.task, spec, find_source(settings.data_directory, settings.seed))
-    initial = compute_first_model(task, spec, settings.seed)
+    initial_model = compute_first_model(task, spec, settings.seed)
 
     genesis = Genesis(
         version=PROTOCOL_VERSION,
@@ -250,7 +262,7 @@ def build_genesis(
         training=encode_train_settings(settings.training),
         salt=_choose_salt(settings, validator_keys),
         model=spec,
-        initial_model=compute_model_digest(initial, spec.chunk_size),
+        initial_model=compute_model_digest(initial_model, spec.chunk_size),
         validators=validator_keys,
         trainers=trainer_keys,
         params=params,
@@ -260,19 +272,25 @@ def build_genesis(
     )
     validate_metric(genesis.metric)
 
-    _warn_of_small_samples(params, len(genesis.trainers))
-    if not params.privacy.noise:
+    _warn_of_risks(genesis, task, settings.preset)
+    return genesis, initial_model
+
+
+def _warn_of_risks(genesis: Genesis, task: Task, preset: str) -> None:
+    """Warn if a new chain would reveal updates or training data, or if its preset lacks a defence."""
+    _warn_of_small_samples(genesis.params, len(genesis.trainers))
+    if not genesis.params.privacy.noise:
         _warn_of_embeddings(task)
-    if settings.preset in WARNINGS:
-        logger.warning("%s", WARNINGS[settings.preset])
-    return genesis, initial
+    if preset in WARNINGS:
+        logger.warning("%s", WARNINGS[preset])
 
 
 def _validate_size(task: Task) -> None:
-    size = task.model_info().size
-    if 4 * size > MAX_MODEL_BYTES:
+    num_weights = task.model_info().size
+    max_weights = MAX_MODEL_BYTES // 4  # a weight in float32 takes 4 bytes
+    if num_weights > max_weights:
         raise UsageError(
-            f"{task.name} trains {size:,} weights, but the limit is {MAX_MODEL_BYTES // 4:,} ({MAX_MODEL_BYTES >> 30} "
+            f"{task.name} trains {num_weights:,} weights, but the limit is {max_weights:,} ({MAX_MODEL_BYTES >> 30} "
             "GiB in float32); freeze some of them, or train an adapter such as LoRA (`flobc docs sizing`)."
         )
 
@@ -302,6 +320,7 @@ def _import_task(name: str, source: DataSource) -> Task:
 
 
 def _warn_of_embeddings(task: Task) -> None:
+    """Warn if the task trains embeddings, because their changes show which words or ids are in the training data."""
     names = task.model_info().embeddings
     if not names:
         return
@@ -318,20 +337,27 @@ def _warn_of_embeddings(task: Task) -> None:
 
 
 def _choose_salt(settings: ResolvedSettings, validators: Sequence[bytes]) -> bytes:
-    seeded = (derive_identity(settings.seed, "validator", index).public_key for index in range(settings.validators))
-    if get_protection(settings.params).is_confidential and any(key in validators for key in seeded):
+    """Return the salt of the genesis: a hash of the seed, or ``SEEDED_SALT``.
+
+    ``SEEDED_SALT`` marks a chain with confidential updates in which a validator's key is derived from the seed.
+    """
+    seeded_keys = (
+        derive_identity(settings.seed, "validator", index).public_key for index in range(settings.validators)
+    )
+    if get_protection(settings.params).is_confidential and any(key in validators for key in seeded_keys):
         return SEEDED_SALT
     return hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest()
 
 
-def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:
-    drawn = count_sample(params.sync, trainers)
-    if params.payloads == "encrypted" and drawn < min(FEWEST_HIDING, trainers):
+def _warn_of_small_samples(params: ChainParams, num_trainers: int) -> None:
+    """Warn if a round draws so few of the trainers that its model reveals single updates despite their encryption."""
+    num_drawn = count_sample(params.sync, num_trainers)
+    if params.payloads == "encrypted" and num_drawn < min(FEWEST_HIDING, num_trainers):
         logger.warning(
             "Each round draws only %d of the %d trainers, so the models reveal single updates although these are "
             "encrypted; raise --participation, or set --min-updates %d.",
-            drawn,
-            trainers,
+            num_drawn,
+            num_trainers,
             FEWEST_HIDING,
         )
 
@@ -360,13 +386,15 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
         UsageError: If it is not. The message names the first different constant or tensor.
     """
     info = task.model_info()
-    agreed = list_model_constants(genesis.model)
+    chain_constants = list_model_constants(genesis.model)
     is_script = has_capability(task, ProcessTask)
-    disagreement = describe_disagreement(f"Here, {task.name}", dict(info.constants), agreed, is_script=is_script)
+    disagreement = describe_disagreement(
+        f"Here, {task.name}", dict(info.constants), chain_constants, is_script=is_script
+    )
     if disagreement:
         raise UsageError(disagreement)
 
-    warning = describe_other_clock(task.name, dict(info.constants), agreed)
+    warning = describe_other_clock(task.name, dict(info.constants), chain_constants)
     if warning:
         logger.warning("%s", warning)
 
@@ -375,14 +403,14 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
     if local_tensors == chain_tensors:
         return
 
-    for local, on_chain in zip(local_tensors, chain_tensors, strict=False):
-        if local == on_chain:
+    for local_tensor, chain_tensor in zip(local_tensors, chain_tensors, strict=False):
+        if local_tensor == chain_tensor:
             continue
-        if on_chain.name.startswith(FILE_PREFIX):
-            raise UsageError(describe_other_file(on_chain.name.removeprefix(FILE_PREFIX)))
-        if local.name != on_chain.name:
+        if chain_tensor.name.startswith(FILE_PREFIX):
+            raise UsageError(describe_other_file(chain_tensor.name.removeprefix(FILE_PREFIX)))
+        if local_tensor.name != chain_tensor.name:
             break
-        raise UsageError(_describe_difference(task.name, local, on_chain))
+        raise UsageError(_describe_difference(task.name, local_tensor, chain_tensor))
     raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
 
 

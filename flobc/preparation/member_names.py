@@ -81,10 +81,10 @@ def _number_nodes(role: str, count: int) -> list[str]:
 def _name_after_sites(shards: Shards | None) -> list[str]:
     """Return the trainers' names if each has exactly one group of the data, and these give distinct names."""
     groups = [] if shards is None else get_groups(shards.trainers)
-    if any(len(own) != 1 for own in groups):
+    if any(len(trainer_groups) != 1 for trainer_groups in groups):
         return []
 
-    names = [spell_site(str(own[0])) for own in groups]
+    names = [spell_site(str(trainer_groups[0])) for trainer_groups in groups]
     return names if all(map(is_valid_name, names)) and len(set(names)) == len(names) else []
 
 

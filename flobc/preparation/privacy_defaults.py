@@ -32,7 +32,7 @@ TABLE_CLIP = 3.0
 """Default largest norm of a row's gradient. With 1, nearly all gradients of a table's rare class are shortened, but few
 of its frequent class, so the model hardly ever predicts the rare one (ADR 25).
 """
-_FIXED = {"optimizer": "sgd", "steps": 1, "task_noise": "secret"}
+_REQUIRED_SETTINGS = {"optimizer": "sgd", "steps": 1, "task_noise": "secret"}
 """A private update is one step along the noisy mean gradient of all examples, and its noise is secret (PRIV-12)."""
 _SCORE_STEP = 10
 """Private updates are scored at a small size (PRIV-18), so their scores are small too."""
@@ -76,21 +76,30 @@ def derive_scoring(values: Given) -> Given:
     return {"scoring.step": min(values["scoring.step"], _SCORE_STEP)}
 
 
-def derive_training(values: Given, asked: Given, *, has_end: bool) -> Given:
-    """Return the values that suit private training. The rate falls only with a budget and a last round."""
-    derived: dict[str, Any] = {**_FIXED, **derive_scoring(values)}
-    derived["server_optimizer"] = "none"  # the learning rate and its schedule were chosen without one
+def derive_training(values: Given, user_values: Given, *, has_end: bool) -> Given:
+    """Return the training settings that suit differential privacy, by parameter.
+
+    The learning rate falls linearly to 0 if the chain has a privacy budget and a last round. Otherwise it is constant,
+    at half the initial rate, which is the mean of that line.
+
+    Args:
+        values: The values of all parameters so far.
+        user_values: The values that the user gave.
+        has_end: Whether the chain has a last round.
+    """
+    derived_values: dict[str, Any] = {**_REQUIRED_SETTINGS, **derive_scoring(values)}
+    derived_values["server_optimizer"] = "none"  # the learning rate and its schedule were chosen without one
     if _find_table(values["task"]):
-        derived["dp_clip"] = round(TABLE_CLIP * MICRO)
+        derived_values["dp_clip"] = round(TABLE_CLIP * MICRO)
 
     options = _parse_data_task(values["task"])
-    has_images = options is not None and not options.schema  # all other private data has one
+    has_images = options is not None and not options.schema  # only images are private without a schema
     rate = IMAGE_LEARNING_RATE if has_images else LEARNING_RATE
 
     can_decay = has_end and values["dp_epsilon"] and values["rounds"] > values["warmup_rounds"]
-    if not can_decay or asked.get("schedule") == "constant":
-        return {**derived, "learning_rate": rate / 2}
-    return {**derived, "learning_rate": rate, "schedule": "linear", "schedule_rounds": values["rounds"]}
+    if not can_decay or user_values.get("schedule") == "constant":
+        return {**derived_values, "learning_rate": rate / 2}
+    return {**derived_values, "learning_rate": rate, "schedule": "linear", "schedule_rounds": values["rounds"]}
 
 
 def validate_private(values: Given) -> None:
@@ -99,10 +108,10 @@ def validate_private(values: Given) -> None:
     Raises:
         UsageError: If a training setting, the partition or the data's encoding would break the privacy guarantee.
     """
-    for name, fixed in _FIXED.items():
-        if values[name] != fixed:
+    for name, required_value in _REQUIRED_SETTINGS.items():
+        if values[name] != required_value:
             flag = PARAMETERS[name].flag
-            raise ParameterError(name, f"Differential privacy needs {flag} {fixed}; leave {flag} out.")
+            raise ParameterError(name, f"Differential privacy needs {flag} {required_value}; leave {flag} out.")
 
     if values["partition"] == "shared":
         raise ParameterError(
@@ -112,7 +121,8 @@ def validate_private(values: Given) -> None:
         )
 
     options = _parse_data_task(values["task"])
-    if options and not is_pretrained(options.model):  # otherwise it may be images, which only the task can tell
+    # With a pretrained model, the data may be images, and only the task can tell whether it is.
+    if options and not is_pretrained(options.model):
         require_private_encoding(options)
     if options and options.class_weight == BALANCED:
         raise ParameterError(
@@ -129,11 +139,11 @@ def validate_budget(values: Given) -> None:
         ParameterError: If it does not. The message says which budget would.
     """
     privacy = PrivacyParams(values["dp_noise_multiplier"], values["dp_clip"], values["dp_delta"])
-    affordable = count_affordable(privacy, values["dp_epsilon"])
-    if affordable is not None and affordable < values["rounds"]:
+    affordable_rounds = count_affordable(privacy, values["dp_epsilon"])
+    if affordable_rounds is not None and affordable_rounds < values["rounds"]:
         raise ParameterError(
             "dp_epsilon",
-            f"The privacy budget --dp-epsilon {values['dp_epsilon']:g} lasts for {affordable} rounds, not for "
+            f"The privacy budget --dp-epsilon {values['dp_epsilon']:g} lasts for {affordable_rounds} rounds, not for "
             f"{values['rounds']}, which need {get_epsilon(privacy, values['rounds']):.4g}. Use fewer --rounds, or "
             "raise the budget if less privacy is acceptable.",
         )

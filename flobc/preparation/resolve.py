@@ -76,8 +76,8 @@ from flobc.text.formatting import show_count
 DEFAULT = "default"
 TASK = "the task"
 GIVEN = "given"
-_MODEL = "follows from the model"
-_ROUNDS = "follows from --rounds"
+_FROM_MODEL = "follows from the model"
+_FROM_ROUNDS = "follows from --rounds"
 """Five of the sources of a value."""
 
 COMPRESS_FROM = 500_000
@@ -87,7 +87,7 @@ _BASE_PER_ADAPTER = 10
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
 """Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
-_LENGTHS = ("epochs", "steps")
+_TRAINING_LENGTHS = ("epochs", "steps")
 """These exclude each other, so a value for one removes the other."""
 
 
@@ -123,30 +123,31 @@ def resolve(
         >>> settings.params.privacy.noise > 0, settings.sources["dp_noise_multiplier"]
         (True, 'follows from --dp-epsilon')
     """
-    asked = _read_request(given, purpose)
+    user_values = _read_request(given, purpose)
     if task is not None:
-        asked["task"] = task.name
+        user_values["task"] = task.name
     if purpose in WITH_SERVICES:
-        validate_paths(asked.get("task", ""))  # now, because its nodes would refuse to start
+        validate_paths(user_values.get("task", ""))  # now, because its nodes would refuse to start
 
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)
         genesis = load_genesis(directory)
-        stored = load_settings(directory, genesis.params)
+        stored_settings = load_settings(directory, genesis.params)
         if in_force is not None:
-            stored = _apply_configuration(stored, genesis.params, in_force)
-        values = _resolve_resumed(stored, asked, task, directory, purpose)
+            stored_settings = _apply_configuration(stored_settings, genesis.params, in_force)
+        values = _resolve_resumed(stored_settings, user_values, task, directory, purpose)
 
-        allow_stored_code(directory, asked.get("task"), asked.get("attack", ()), is_object=task is not None)
+        allow_stored_code(directory, user_values.get("task"), user_values.get("attack", ()), is_object=task is not None)
         if task is None:
-            validate_same_code(stored.task, genesis.code)
-            task = _load_task(stored.task)
-            _ask_task(task, stored.trainers, asked)  # only now, because its code must be checked first
+            validate_same_code(stored_settings.task, genesis.code)
+            task = _load_task(stored_settings.task)
+            # This refuses values that the task ignores. It runs the task's code, so that code was checked first.
+            _ask_task(task, stored_settings.trainers, user_values)
     else:
-        stored = ResolvedSettings()
-        values, task = _resolve_new(asked, task, purpose)
+        stored_settings = ResolvedSettings()
+        values, task = _resolve_new(user_values, task, purpose)
 
-    return Resolution(_build_settings(stored, values, asked, purpose), task)
+    return Resolution(_build_settings(stored_settings, values, user_values, purpose), task)
 
 
 def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
@@ -158,31 +159,33 @@ def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
         ParameterError: If a value contradicts another value or the stored chain.
         DataError: If the stored chain is damaged.
     """
-    asked = _read_request(given, "run")
+    user_values = _read_request(given, "run")
     validate_no_simulation(directory)
     genesis = load_genesis(directory)
-    stored = load_settings(directory, genesis.params)
+    stored_settings = load_settings(directory, genesis.params)
 
-    values = _resolve_resumed(stored, asked, None, directory, "run")
-    settings = _build_settings(stored, values, asked, "run")
-    sources = {"codec": _MODEL, "chunk_size": _MODEL, **settings.sources}
+    values = _resolve_resumed(stored_settings, user_values, None, directory, "run")
+    settings = _build_settings(stored_settings, values, user_values, "run")
+    sources = {"codec": _FROM_MODEL, "chunk_size": _FROM_MODEL, **settings.sources}
     return dataclasses.replace(settings, chunk_size=genesis.model.chunk_size, sources=sources)
 
 
 def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
     """Return the user's values as a chain holds them, and refuse those that do not serve the purpose."""
-    asked = _expand(given)
-    for name in asked:
+    user_values = _expand(given)
+    for name in user_values:
         reason = PARAMETERS[name].explain_refusal(purpose)
         if reason:
             raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
-    return asked
+    return user_values
 
 
-def _build_settings(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
+def _build_settings(
+    stored: ResolvedSettings, values: _Values, user_values: Given, purpose: Purpose
+) -> ResolvedSettings:
     """Return the values as settings, after checking that each has an effect and that the privacy budget lasts."""
-    _require_read(values, asked)
-    if _has_end(purpose, asked):  # otherwise services train until their budget is spent
+    _require_read(values, user_values)
+    if _has_end(purpose, user_values):  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
 
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
@@ -192,8 +195,8 @@ def _build_settings(stored: ResolvedSettings, values: _Values, asked: Given, pur
     return settings
 
 
-def _has_end(purpose: Purpose, asked: Given) -> bool:
-    return purpose != "system" or "rounds" in asked
+def _has_end(purpose: Purpose, user_values: Given) -> bool:
+    return purpose != "system" or "rounds" in user_values
 
 
 def _expand(given: Given) -> dict[str, Any]:
@@ -217,13 +220,16 @@ class _Values:
         self.sources = dict(settings.sources)
 
     def apply(self, values: Given, source: str) -> None:
-        """Set the values. A rule that replaces another one first brings its own."""
+        """Set the values, and record ``source`` as their origin.
+
+        If a value chooses another rule, the values that this rule implies are set first, so ``values`` override them.
+        """
         for name, value in values.items():
             if value != self.by_name[name]:
                 option = PARAMETERS[name].flag if value is True else f"{PARAMETERS[name].flag} {value}"
                 self._set(_list_implied(name, value), f"follows from {option}")
-        if any(name in values for name in _LENGTHS):
-            self._set(dict.fromkeys(_LENGTHS), source)
+        if any(name in values for name in _TRAINING_LENGTHS):
+            self._set(dict.fromkeys(_TRAINING_LENGTHS), source)
         self._set(values, source)
 
     def _set(self, values: Given, source: str) -> None:
@@ -236,22 +242,22 @@ def _list_implied(name: str, rule: Any) -> dict[str, Any]:
     if parse_pinned(rule) is not None:  # a plug-in changes nothing else, so that it can be tried with any preset
         return {}
 
-    by_rule = {}
+    implied_by_rule = {}
     for (parameter, choice), values in IMPLIED.items():
         if parameter == name:
-            by_rule[choice] = expand_arguments(read_values(values))
+            implied_by_rule[choice] = expand_arguments(read_values(values))
 
     # What any other choice has implied goes back to its default.
-    names = {other for values in by_rule.values() for other in values}
+    names = {implied_name for values in implied_by_rule.values() for implied_name in values}
     names.update(item.name for item in PARAMETERS[name].list_arguments(rule).values())
-    defaults = {other: PARAMETERS[other].default for other in sorted(names)}
-    return {**defaults, **by_rule.get(rule, {})}
+    defaults = {implied_name: PARAMETERS[implied_name].default for implied_name in sorted(names)}
+    return {**defaults, **implied_by_rule.get(rule, {})}
 
 
 def _read_preset(name: str) -> Given:
     if name not in PRESETS:
-        near = suggest(name, PRESETS)
-        raise ParameterError("preset", f"There is no preset {name!r}{near} Use one of {', '.join(PRESETS)}.")
+        suggestion = suggest(name, PRESETS)
+        raise ParameterError("preset", f"There is no preset {name!r}{suggestion} Use one of {', '.join(PRESETS)}.")
     return expand_arguments(read_values(PRESETS[name]))
 
 
@@ -273,54 +279,66 @@ def _load_task(name: str) -> Task:
         raise ParameterError("task", str(error)) from error
 
 
-def _resolve_new(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
-    """Return the values of a new chain, and its task."""
+def _resolve_new(user_values: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
+    """Return the values of all parameters for a new chain, and its task. Load the task if ``task`` is None."""
     values = _Values(ResolvedSettings())
-    known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
-    if task is None and _is_private(known) and "task" in asked:
-        asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
+    preliminary_values = {**values.by_name, **_read_preset(user_values.get("preset", DEFAULT)), **user_values}
+    if task is None and _is_private(preliminary_values) and "task" in user_values:
+        user_values = {**user_values, "task": privacy_defaults.choose_private_task(user_values["task"])}
     if task is None:
-        task = _load_task(asked.get("task", known["task"]))
+        task = _load_task(user_values.get("task", preliminary_values["task"]))
 
-    suggested = _ask_task(task, known["trainers"], asked, is_private=_is_private(asked))
-    preset = asked.get("preset") or suggested.get("preset", DEFAULT)
-    reserved = _list_reserved(preset, purpose)
-    suggested = {name: value for name, value in suggested.items() if name not in reserved}
+    suggestions = _ask_task(task, preliminary_values["trainers"], user_values, is_private=_is_private(user_values))
+    preset = user_values.get("preset") or suggestions.get("preset", DEFAULT)
+    reserved_names = _list_reserved(preset, purpose)
+    suggestions = {name: value for name, value in suggestions.items() if name not in reserved_names}
 
-    # The order is that of the module's description: a later step wins.
+    # Each step overrides the earlier ones: the task's training settings, the preset, its suggestions, the user.
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
-    values.apply(suggested, TASK)
-    _fit_rate_to_optimizer(values, asked)
-    values.apply(asked, GIVEN)
+    values.apply(suggestions, TASK)
+    _fit_rate_to_optimizer(values, user_values)
+    values.apply(user_values, GIVEN)
 
-    if not _has_end(purpose, asked):
-        suggested_privacy = {name: value for name, value in suggested.items() if name.startswith("dp_")}
-        _require_no_end(suggested_privacy | asked)
-    for derived, source in _derive(values.by_name, asked, purpose):
-        values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
+    if not _has_end(purpose, user_values):
+        suggested_privacy = {name: value for name, value in suggestions.items() if name.startswith("dp_")}
+        _require_no_end(suggested_privacy | user_values)
+    for derived_values, source in _derive(values.by_name, user_values, purpose):
+        values.apply(
+            {name: value for name, value in derived_values.items() if name not in user_values}, f"follows from {source}"
+        )
 
-    _validate_combination(values.by_name, asked, purpose)
+    _validate_combination(values.by_name, user_values, purpose)
     if values.by_name["codec"] == AUTO:
-        values.sources["codec"] = _MODEL  # the genesis will hold only the result
+        values.sources["codec"] = _FROM_MODEL  # the genesis will hold only the result
     return values, task
 
 
 def _list_reserved(preset: str, purpose: Purpose) -> set[str]:
-    """Return the parameters for which a task's suggestion does not count."""
-    reserved = {"schedule"} if purpose == "system" else set()  # it would continue with a rate near 0
-    if preset not in ADAPTABLE:  # it keeps its own rules, but must not take privacy away
-        reserved |= {name for name, item in PARAMETERS.items() if item.is_of_chain and not name.startswith("dp_")}
+    """Return the parameters for which a task's suggestion is ignored."""
+    reserved: set[str] = set()
+    if purpose == "system":  # a system outlasts a schedule, and would continue with a learning rate near 0
+        reserved.add("schedule")
+
+    # A preset that repeats a published method keeps its own rules, but the task may still ask for privacy.
+    if preset not in ADAPTABLE:
+        reserved |= {
+            name for name, parameter in PARAMETERS.items() if parameter.is_of_chain and not name.startswith("dp_")
+        }
+
     # The default training suggests these, but a preset that sets them promises a result that depends on them.
     return reserved | (_read_preset(preset).keys() & {"rounds", "schedule", "max_regression", "norm_factor"})
 
 
-def _fit_rate_to_optimizer(values: _Values, asked: Given) -> None:
-    """Lower a task's rate for SGD if the user asks for another optimiser. Call this before ``asked`` is applied."""
-    is_replaced = values.by_name["optimizer"] == "sgd" and asked.get("optimizer", "sgd") != "sgd"
-    if is_replaced and "learning_rate" not in asked and values.sources.get("learning_rate") == TASK:
+def _fit_rate_to_optimizer(values: _Values, user_values: Given) -> None:
+    """Lower the task's learning rate if the user replaces its SGD with another optimiser and gives no rate.
+
+    Call this before ``user_values`` are applied.
+    """
+    is_replaced = values.by_name["optimizer"] == "sgd" and user_values.get("optimizer", "sgd") != "sgd"
+    if is_replaced and "learning_rate" not in user_values and values.sources.get("learning_rate") == TASK:
         rate = min(values.by_name["learning_rate"], ADAM_LEARNING_RATE)
-        values.apply({"learning_rate": rate}, f"follows from --optimizer {asked['optimizer']}")
+        values.apply({"learning_rate": rate}, f"follows from --optimizer {user_values['optimizer']}")
 
 
 def _is_private(values: Given) -> bool:
@@ -331,45 +349,47 @@ def _list_training(task: Task) -> dict[str, Any]:
     return {name: getattr(task.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING}
 
 
-def _ask_task(task: Task, trainers: int, asked: Given, *, is_private: bool = False) -> Given:
+def _ask_task(task: Task, trainers: int, user_values: Given, *, is_private: bool = False) -> Given:
     """Return the task's suggestions, and refuse a value of the user that the task would ignore."""
     validate_capabilities(task)
     suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
 
-    unread = dict(suggestions.unread)
+    ignore_reasons = dict(suggestions.unread)
     if has_capability(task, PartitionedTask):
-        unread |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
-        if asked.get("sizes") == SHARD_SIZES:
+        ignore_reasons |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
+        if user_values.get("sizes") == SHARD_SIZES:
             raise ParameterError(
                 "sizes", f"{task.name} divides its data itself; give --sizes a number for each trainer."
             )
-    for name in asked:
-        if name in unread:
+    for name in user_values:
+        if name in ignore_reasons:
             flag = PARAMETERS[name].flag
-            raise ParameterError(name, f"{flag} has no effect on {task.name}, because {unread[name]}; leave it out.")
+            raise ParameterError(
+                name, f"{flag} has no effect on {task.name}, because {ignore_reasons[name]}; leave it out."
+            )
 
-    suggested = dict(suggestions.values)
+    suggested_values = dict(suggestions.values)
     if not is_private:
-        suggested |= suggestions.without_privacy
+        suggested_values |= suggestions.without_privacy
     try:
-        return _expand(read_values(suggested))
+        return _expand(read_values(suggested_values))
     except UsageError as error:
         raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
 
 
-def _require_no_end(asked: Given) -> None:
+def _require_no_end(user_values: Given) -> None:
     """Check that nothing depends on the last round of a system, which may run forever."""
-    if asked.get("dp_epsilon") and not asked.get("dp_noise_multiplier"):
+    if user_values.get("dp_epsilon") and not user_values.get("dp_noise_multiplier"):
         raise ParameterError(
             "dp_epsilon",
             "--dp-epsilon needs --rounds, because the noise depends on the number of rounds for which the budget must "
             "last.",
         )
-    if asked.get("schedule", "constant") != "constant" and "schedule_rounds" not in asked:
-        raise ParameterError("schedule", f"--schedule {asked['schedule']} needs --schedule-rounds or --rounds.")
+    if user_values.get("schedule", "constant") != "constant" and "schedule_rounds" not in user_values:
+        raise ParameterError("schedule", f"--schedule {user_values['schedule']} needs --schedule-rounds or --rounds.")
 
 
-def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Given, str]]:
+def _derive(values: Given, user_values: Given, purpose: Purpose) -> Iterator[tuple[Given, str]]:
     """Yield the values that follow from others, each time with what they follow from.
 
     The caller applies each result to ``values`` before it takes the next, so later steps see the earlier ones.
@@ -385,23 +405,26 @@ def _derive(values: Given, asked: Given, purpose: Purpose) -> Iterator[tuple[Giv
     if purpose != "study" and _has_site_sizes(values):
         yield {"sizes": SHARD_SIZES}, "--partition groups"
 
-    if values["schedule"] != "constant" and ("schedule" in asked or not values["schedule_rounds"]):
+    if values["schedule"] != "constant" and ("schedule" in user_values or not values["schedule_rounds"]):
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
     if values["optimizer"] != "sgd" and not _is_private(values):
         for (parameter, rule), defaults in WITH_LOCAL_ADAM.items():
-            is_default = all(values[name] == PARAMETERS[name].default and name not in asked for name in defaults)
+            is_default = all(values[name] == PARAMETERS[name].default and name not in user_values for name in defaults)
             if values[parameter] == rule and is_default:
                 yield read_values(defaults), f"--optimizer {values['optimizer']}"
 
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
-        yield privacy_defaults.derive_training(values, asked, has_end=_has_end(purpose, asked)), "differential privacy"
+        yield (
+            privacy_defaults.derive_training(values, user_values, has_end=_has_end(purpose, user_values)),
+            "differential privacy",
+        )
 
 
 def _needs_all_updates(values: Given) -> bool:
     """Return whether one validator could keep a known trainer out of a masked sum, by not voting on its update."""
-    is_known = values["admission"] == "allowlist"
-    return bool(values["secure_aggregation"] and is_known and not get_fault_tolerance(values["validators"]))
+    has_known_trainers = values["admission"] == "allowlist"
+    return bool(values["secure_aggregation"] and has_known_trainers and not get_fault_tolerance(values["validators"]))
 
 
 def _has_site_sizes(values: Given) -> bool:
@@ -409,8 +432,8 @@ def _has_site_sizes(values: Given) -> bool:
 
     Differential privacy is no obstacle, because each private update states its trainer's size anyway.
     """
-    is_open = values["preset"] in ADAPTABLE and values["weight_by"] == "examples" and values["sizes"] == NO_SIZES
-    return bool(is_open and values["partition"] == "groups" and values["trainers"] <= MAX_AGREED_SIZES)
+    may_set_sizes = values["preset"] in ADAPTABLE and values["weight_by"] == "examples" and values["sizes"] == NO_SIZES
+    return bool(may_set_sizes and values["partition"] == "groups" and values["trainers"] <= MAX_AGREED_SIZES)
 
 
 def explain_masking_minimum(member: str) -> str:
@@ -421,9 +444,9 @@ def explain_masking_minimum(member: str) -> str:
     )
 
 
-def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
-    """Check what no single value shows."""
-    _validate_training(values, asked)
+def _validate_combination(values: Given, user_values: Given, purpose: Purpose) -> None:
+    """Check that the values of a new chain fit each other and its purpose. Each value alone is already valid."""
+    _validate_training(values, user_values)
     if purpose == "run" and values["admission"] != "allowlist":
         raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
 
@@ -455,6 +478,7 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
 
 
 def _validate_numbers(known_to_differ: str, trainers: int) -> None:
+    """Check that --known-to-differ lists only numbers of existing trainers."""
     for name in known_to_differ.split(","):
         if not (name.isdecimal() and int(name) < trainers):
             raise ParameterError(
@@ -464,10 +488,10 @@ def _validate_numbers(known_to_differ: str, trainers: int) -> None:
             )
 
 
-def _validate_training(values: Given, asked: Given) -> None:
-    if asked.get("optimizer") == OWN_OPTIMIZER:
+def _validate_training(values: Given, user_values: Given) -> None:
+    if user_values.get("optimizer") == OWN_OPTIMIZER:
         raise ParameterError("optimizer", "Only a task can say that it has its own optimizer; leave --optimizer out.")
-    if all(name in asked for name in _LENGTHS):
+    if all(name in user_values for name in _TRAINING_LENGTHS):
         raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
     if values["dp_noise_multiplier"]:
         privacy_defaults.validate_private(values)
@@ -488,91 +512,123 @@ def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
         )
 
 
-def _apply_configuration(stored: ResolvedSettings, first: ChainParams, in_force: Configuration) -> ResolvedSettings:
-    """Return the settings of a chain after its plans. ``first`` are the params of its genesis."""
-    # A plan names trainers by key, so no list of their numbers or sites stands for it.
-    sizes = stored.sizes if get_sizes(in_force.params) == get_sizes(first) else "from a plan"
-    is_as_first = in_force.params.scoring.known_to_differ == first.scoring.known_to_differ
+def _apply_configuration(
+    stored_settings: ResolvedSettings, genesis_params: ChainParams, in_force: Configuration
+) -> ResolvedSettings:
+    """Return the stored settings, updated with the changes that plans have made since the genesis.
+
+    Args:
+        stored_settings: The settings with which the chain began.
+        genesis_params: The params of its genesis.
+        in_force: The chain's current validators, params and training settings.
+    """
+    # ``sizes`` and ``known_to_differ`` list trainers by number or site, but a plan names them by public key. So if a
+    # plan has changed one of them, it gets a placeholder text.
+    sizes = stored_settings.sizes if get_sizes(in_force.params) == get_sizes(genesis_params) else "from a plan"
+    has_same_differing = in_force.params.scoring.known_to_differ == genesis_params.scoring.known_to_differ
     training = decode_train_settings(in_force.training)
     return dataclasses.replace(
-        stored,
+        stored_settings,
         params=in_force.params,
         training=training,
         validators=len(in_force.validators),
         sizes=sizes,
-        known_to_differ=stored.known_to_differ if is_as_first else "from a plan",
+        known_to_differ=stored_settings.known_to_differ if has_same_differing else "from a plan",
     )
 
 
 def _resolve_resumed(
-    stored: ResolvedSettings, asked: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
+    stored_settings: ResolvedSettings, user_values: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
 ) -> _Values:
-    """Return the values with which a stored chain continues."""
-    values = _Values(stored)
-    if "task" in asked and stored.params.privacy.noise and task is None:
-        asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
+    """Return the values with which a stored chain continues, and refuse values that contradict the chain.
 
-    edited = {} if task is None else _list_edited_training(task, stored, values, asked)
-    steered = {name: value for name, value in asked.items() if purpose == "run" and PARAMETERS[name].is_steerable}
-    for name, value in (edited | asked).items():
-        item = PARAMETERS[name]
+    Args:
+        stored_settings: The settings of the stored chain.
+        user_values: The values that the user gave.
+        task: The task, if the caller has it as an object.
+        directory: The directory of the chain.
+        purpose: What the settings are for. Only a run may change its training settings.
+    """
+    values = _Values(stored_settings)
+    if "task" in user_values and stored_settings.params.privacy.noise and task is None:
+        user_values = {**user_values, "task": privacy_defaults.choose_private_task(user_values["task"])}
+
+    task_edits = {} if task is None else _list_edited_training(task, stored_settings, values, user_values)
+    training_changes = {
+        name: value for name, value in user_values.items() if purpose == "run" and PARAMETERS[name].is_steerable
+    }
+    for name, value in (task_edits | user_values).items():
+        parameter = PARAMETERS[name]
         # Running services would not notice a new value. They are restarted only for another last round.
-        may_change = name in steered or (item.node and (purpose == "run" or name == "rounds"))
-        was_auto = (name, value) == ("codec", AUTO) and stored.sources.get(name, _MODEL) == _MODEL
+        may_change = name in training_changes or (parameter.node and (purpose == "run" or name == "rounds"))
+        was_auto = (name, value) == ("codec", AUTO) and stored_settings.sources.get(name, _FROM_MODEL) == _FROM_MODEL
+        # The genesis holds the codec that ``auto`` chose, so asking for ``auto`` again is no change.
         if value != values.by_name[name] and not may_change and not was_auto:
-            or_new = ", or start a new run with --new" if purpose == "run" else ""
+            new_run_hint = ", or start a new run with --new" if purpose == "run" else ""
             raise ParameterError(
                 name,
-                f"The {purpose} in {directory} has {item.flag} {item.show(values.by_name[name])}, but you asked for "
-                f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{or_new}.",
+                f"The {purpose} in {directory} has {parameter.flag} {parameter.show(values.by_name[name])}, but you "
+                f"asked for {parameter.flag} {parameter.show(value)}; leave {parameter.flag} out to resume it, or "
+                f"choose another --dir{new_run_hint}.",
             )
 
-    values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
+    values.apply({name: value for name, value in user_values.items() if PARAMETERS[name].node}, GIVEN)
     if purpose == "run":
         _validate_rounds(values.by_name["rounds"], directory)
-        _steer(values, steered, directory)
+        _change_stored_training(values, training_changes, directory)
     return values
 
 
-def _list_edited_training(task: Task, stored: ResolvedSettings, values: _Values, asked: Given) -> dict[str, Any]:
+def _list_edited_training(task: Task, stored: ResolvedSettings, values: _Values, user_values: Given) -> dict[str, Any]:
     """Return the training settings that a run took from its task, and that this task object has changed since.
 
     The genesis has no digest of an object's code that would show such an edit.
     """
-    own = _list_training(task)
-    suggested = _ask_task(task, stored.trainers, asked)
+    task_settings = _list_training(task)
+    suggestions = _ask_task(task, stored.trainers, user_values)
 
-    edited = {}
-    for name, value in own.items():
-        if stored.sources.get(name) == TASK and suggested.get(name, value) != values.by_name[name]:
-            edited[name] = value
-    return edited
+    edited_settings = {}
+    for name, value in task_settings.items():
+        if stored.sources.get(name) == TASK and suggestions.get(name, value) != values.by_name[name]:
+            edited_settings[name] = value
+    return edited_settings
 
 
-def _steer(values: _Values, asked: Given, directory: Path) -> None:
-    """Give a stored run other training settings. A schedule that was to end with the run is extended with it."""
-    known = values.by_name  # no copy, so it shows what is applied below
-    changed = {name: value for name, value in asked.items() if value != known[name]}
+def _change_stored_training(values: _Values, user_values: Given, directory: Path) -> None:
+    """Apply the user's new training settings to the ``values`` of the stored run in ``directory``.
 
-    first_round = load_height(directory) + 2  # the next block carries out the plan
-    if known["rounds"] < first_round:
-        for name, value in changed.items():
-            item = PARAMETERS[name]
-            raise ParameterError(
-                name,
-                f"The run in {directory} has {item.flag} {item.show(known[name])}, and {item.flag} {item.show(value)} "
-                f"could apply only from round {first_round} on; raise --rounds, or start a new run with --new.",
-            )
-        return
+    A learning rate schedule that was to end with the run is extended to the run's new last round.
 
-    follows_rounds = known["schedule"] == "constant" or values.sources.get("schedule_rounds") == _ROUNDS
-    values.apply(changed, GIVEN)
-    if "schedule_rounds" in asked:
+    Raises:
+        ParameterError: If the run would end before a changed setting could apply.
+    """
+    current_values = values.by_name  # not a copy, so it also shows the values that are applied below
+    changes = {name: value for name, value in user_values.items() if value != current_values[name]}
+
+    # The next block carries out the plan with the changes, so they apply from the round after that block.
+    first_round = load_height(directory) + 2
+    if current_values["rounds"] < first_round:
+        if not changes:
+            return
+        name, value = next(iter(changes.items()))
+        parameter = PARAMETERS[name]
+        raise ParameterError(
+            name,
+            f"The run in {directory} has {parameter.flag} {parameter.show(current_values[name])}, and "
+            f"{parameter.flag} {parameter.show(value)} could apply only from round {first_round} on; raise --rounds, "
+            "or start a new run with --new.",
+        )
+
+    ends_with_run = current_values["schedule"] == "constant" or values.sources.get("schedule_rounds") == _FROM_ROUNDS
+    values.apply(changes, GIVEN)
+
+    has_schedule = current_values["schedule"] != "constant"
+    if "schedule_rounds" in user_values:
         values.sources["schedule_rounds"] = GIVEN
-    elif follows_rounds and known["schedule"] != "constant" and known["rounds"] > known["schedule_rounds"]:
-        values.apply({"schedule_rounds": known["rounds"]}, _ROUNDS)
+    elif has_schedule and ends_with_run and current_values["rounds"] > current_values["schedule_rounds"]:
+        values.apply({"schedule_rounds": current_values["rounds"]}, _FROM_ROUNDS)
 
-    _validate_training(known, asked)
+    _validate_training(current_values, user_values)
 
 
 def _validate_rounds(rounds: int, directory: Path) -> None:
@@ -585,9 +641,9 @@ def _validate_rounds(rounds: int, directory: Path) -> None:
         )
 
 
-def _require_read(values: _Values, asked: Given) -> None:
+def _require_read(values: _Values, user_values: Given) -> None:
     """Check that something reads each value of the user."""
-    for name in asked:
+    for name in user_values:
         problem = PARAMETERS[name].explain_unread(values.by_name)
         if problem:
             raise ParameterError(name, problem)
@@ -599,19 +655,20 @@ def change_params(params: ChainParams, given: Given) -> ChainParams:
     Raises:
         ParameterError: If a value would have no effect, or is invalid.
     """
-    asked = _expand(given)
-    before = ResolvedSettings(params=params)
-    values = _Values(before)
-    values.apply(asked, GIVEN)
+    user_values = _expand(given)
+    current_settings = ResolvedSettings(params=params)
+    values = _Values(current_settings)
+    values.apply(user_values, GIVEN)
 
-    # A new rule has brought the defaults of its arguments, but no plan may change the scale (CHAIN-13).
-    derived = {"scoring.scale": params.scoring.probe_shift}
+    # Choosing another scoring rule has reset its arguments to their defaults. Restore the argument ``scale``, which no
+    # plan may change (CHAIN-13).
+    derived_values = {"scoring.scale": params.scoring.probe_shift}
     if params.privacy.noise and values.by_name["scoring"] != params.scoring.mode:
-        derived |= privacy_defaults.derive_scoring(values.by_name)
-    values.apply({name: value for name, value in derived.items() if name not in asked}, "the chain")
+        derived_values |= privacy_defaults.derive_scoring(values.by_name)
+    values.apply({name: value for name, value in derived_values.items() if name not in user_values}, "the chain")
 
-    _require_read(values, asked)
-    return write_values(before, values.by_name).params
+    _require_read(values, user_values)
+    return write_values(current_settings, values.by_name).params
 
 
 def change_training(state: ChainState, given: Given, task: Task | None) -> TrainSettings:
@@ -625,8 +682,10 @@ def change_training(state: ChainState, given: Given, task: Task | None) -> Train
     Raises:
         UsageError: If a value would have no effect, or the schedule would have ended already.
     """
-    before = ResolvedSettings(params=state.params, training=decode_train_settings(state.configuration.training))
-    values = _Values(before)
+    current_settings = ResolvedSettings(
+        params=state.params, training=decode_train_settings(state.configuration.training)
+    )
+    values = _Values(current_settings)
     values.apply(given, GIVEN)
 
     if task is not None:
@@ -641,7 +700,7 @@ def change_training(state: ChainState, given: Given, task: Task | None) -> Train
             f"The schedule would have ended before round {state.height + 1}, and the learning rate would be almost 0; "
             "give a later --schedule-rounds, or --schedule constant.",
         )
-    return write_values(before, values.by_name).training
+    return write_values(current_settings, values.by_name).training
 
 
 def set_members(
@@ -698,18 +757,20 @@ def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> Re
 
     Args:
         settings: The result of ``resolve``.
-        task: Says whether it trains with its own loop, and which optimizer its model brings.
-        model: Gives the numbers of trained and frozen parameters.
+        task: The task, which says whether it trains with its own loop, and which optimizer its model brings.
+        model: The description of the model, with the numbers of trained and frozen parameters.
     """
     return _fit_codec(fit_training(settings, task), task, model)
 
 
 def fit_training(settings: ResolvedSettings, task: Task) -> ResolvedSettings:
     """Return the settings with the model's optimizer and learning rate, if it has them and the user chose none."""
-    of_model = list_model_settings(task.model_info())
-    taken = {name: value for name, value in of_model.items() if settings.sources.get(name) == TASK}
-    sources = {**settings.sources, **dict.fromkeys(taken, _MODEL)}
-    return dataclasses.replace(settings, training=dataclasses.replace(settings.training, **taken), sources=sources)
+    model_settings = list_model_settings(task.model_info())
+    adopted_settings = {name: value for name, value in model_settings.items() if settings.sources.get(name) == TASK}
+    sources = {**settings.sources, **dict.fromkeys(adopted_settings, _FROM_MODEL)}
+    return dataclasses.replace(
+        settings, training=dataclasses.replace(settings.training, **adopted_settings), sources=sources
+    )
 
 
 def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, model: ModelSpec) -> bool:
@@ -721,45 +782,53 @@ def is_same_run(stored: ResolvedSettings, fresh: ResolvedSettings, task: Task, m
         task: The task of both.
         model: The model in the stored genesis.
     """
-    # The task may need data to describe its model, and does not know yet where it is.
-    taken = {}
+    # ``fit_training`` would ask the task for its model, which may need data that the task cannot find yet. So the
+    # training settings that follow from the model are copied from the stored run instead.
+    model_settings = {}
     for name, value in vars(stored.training).items():
-        if stored.sources.get(name) == _MODEL and fresh.sources.get(name) == TASK:
-            taken[name] = value
+        if stored.sources.get(name) == _FROM_MODEL and fresh.sources.get(name) == TASK:
+            model_settings[name] = value
 
-    fresh = dataclasses.replace(fresh, training=dataclasses.replace(fresh.training, **taken))
+    fresh = dataclasses.replace(fresh, training=dataclasses.replace(fresh.training, **model_settings))
     return _fit_codec(stored, task, model) == _fit_codec(fresh, task, model)
 
 
 def _fit_codec(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
+    """Return the settings with a codec in place of ``auto``, and with a chunk size if the user chose none."""
     is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
     params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd, frozen=model.count("frozen"))
 
     # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
-    fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
+    default_chunk_size = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
 
     sources = dict(settings.sources)
     if settings.params.codec == AUTO:
-        sources["codec"] = _MODEL
+        sources["codec"] = _FROM_MODEL
     if not settings.chunk_size:
-        sources["chunk_size"] = _MODEL
-    return dataclasses.replace(settings, params=params, chunk_size=settings.chunk_size or fitting, sources=sources)
+        sources["chunk_size"] = _FROM_MODEL
+    return dataclasses.replace(
+        settings, params=params, chunk_size=settings.chunk_size or default_chunk_size, sources=sources
+    )
 
 
 def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> list[dict[str, str]]:
     """Return ``parameter``, ``value`` and ``source`` of each parameter that is read with these settings."""
     values = _Values(settings).by_name
     if settings.training.optimizer == OWN_OPTIMIZER:
-        stated = json.loads(encode_train_settings(settings.training))
-        values |= {name: None for name, item in PARAMETERS.items() if item.group == TRAINING and name not in stated}
+        encoded_settings = json.loads(encode_train_settings(settings.training))
+        values |= {
+            name: None
+            for name, parameter in PARAMETERS.items()
+            if parameter.group == TRAINING and name not in encoded_settings
+        }
 
     rows = []
-    for name, item in PARAMETERS.items():
-        if item.explain_refusal(purpose) or values[name] is None or item.explain_unread(values):
+    for name, parameter in PARAMETERS.items():
+        if parameter.explain_refusal(purpose) or values[name] is None or parameter.explain_unread(values):
             continue
         source = settings.sources.get(name, DEFAULT)
-        rows.append({"parameter": name, "value": item.show(values[name]), "source": source})
+        rows.append({"parameter": name, "value": parameter.show(values[name]), "source": source})
     return rows
 
 

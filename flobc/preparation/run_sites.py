@@ -15,16 +15,16 @@ def name_sites(settings: ResolvedSettings, shards: Shards) -> list[str]:
 
     A run has sites if each trainer has its own validator, or exactly one group.
     """
-    trained = get_groups(shards.trainers)
-    names = [",".join(groups) for groups in trained]
+    trainer_groups = get_groups(shards.trainers)
+    names = [",".join(groups) for groups in trainer_groups]
     if settings.validator_partition == BY_SITE:
         return names or [name_by_number("trainer", index) for index in range(settings.trainers)]
-    return [] if any(len(groups) > 1 for groups in trained) else names
+    return [] if any(len(groups) > 1 for groups in trainer_groups) else names
 
 
 def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]:
     """Return the sites of ``name_sites`` with their keys."""
-    validated = get_groups(shards.validators)
+    validator_groups = get_groups(shards.validators)
     trainers = [identity.public_key for identity in prepared.trainers]
     validators = [identity.public_key for identity in prepared.validators]
     names = name_sites(prepared.settings, shards)
@@ -33,5 +33,5 @@ def list_sites(prepared: PreparedChain, shards: Shards) -> tuple[SiteNodes, ...]
         return tuple(map(SiteNodes, names, trainers, validators))
 
     # Groups are dealt by size, so validator i need not have the group of trainer i.
-    by_name = {",".join(groups): validators[index] for index, groups in enumerate(validated)}
-    return tuple(SiteNodes(name, trainers[index], by_name.get(name)) for index, name in enumerate(names))
+    validator_by_site = {",".join(groups): validators[index] for index, groups in enumerate(validator_groups)}
+    return tuple(SiteNodes(name, trainers[index], validator_by_site.get(name)) for index, name in enumerate(names))

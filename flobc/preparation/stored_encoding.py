@@ -21,7 +21,7 @@ from flobc.protocol.genesis import ModelSpec
 
 logger = logging.getLogger(__name__)
 
-_FILE = "encoding.json"
+_ENCODING_FILE = "encoding.json"
 
 
 def restore_encoding(root: Path | None, task: Task) -> None:
@@ -47,14 +47,14 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
     Raises:
         DataError: If the stored encoding is damaged.
     """
-    stored = None if root is None else _load(root)
-    if stored is None or stored["encoding"].get("tune"):
+    file_content = None if root is None else _load(root)
+    if file_content is None or file_content["encoding"].get("tune"):
         return None
 
-    encoding: dict[str, Any] = stored["encoding"]
+    encoding: dict[str, Any] = file_content["encoding"]
     contents = format_encoding(encoding)
-    frozen = [tensor.digest for tensor in list_without_constants(model) if tensor.kind == "frozen"]
-    return encoding if frozen == [compute_tensor_digest("uint8", (len(contents),), contents)] else None
+    frozen_digests = [tensor.digest for tensor in list_without_constants(model) if tensor.kind == "frozen"]
+    return encoding if frozen_digests == [compute_tensor_digest("uint8", (len(contents),), contents)] else None
 
 
 def record_data(root: Path, task: Task, splits: Splits | None) -> None:
@@ -69,8 +69,8 @@ def record_data(root: Path, task: Task, splits: Splits | None) -> None:
         return
 
     if _load(root) is None:
-        stored = {"encoding": dict(task.get_encoding()), "digests": _compute_digests(splits)}
-        write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
+        file_content = {"encoding": dict(task.get_encoding()), "digests": _compute_digests(splits)}
+        write_atomically(root / _ENCODING_FILE, [json.dumps(file_content, indent=1).encode(), b"\n"])
     elif has_changed(root, splits):
         logger.warning(
             "The data has changed since the run began. The model keeps its encoding, but the examples are divided "
@@ -93,7 +93,9 @@ def _compute_digests(splits: Splits) -> list[str]:
 
 
 def _load(root: Path) -> dict[str, Any] | None:
+    """Return the stored encoding and data digests of the run in ``root``, or None if it has stored none."""
+
     def read(stored: Any) -> dict[str, Any]:
         return {"encoding": dict(stored["encoding"]), "digests": stored["digests"]}
 
-    return load_json(root / _FILE, read, "restore it, or delete it") if is_run_directory(root) else None
+    return load_json(root / _ENCODING_FILE, read, "restore it, or delete it") if is_run_directory(root) else None

@@ -116,6 +116,6 @@ class ConnectionMonitor:
         if self._path is not None:
             with suppress(OSError):  # other parts report a full disk
                 if warnings:
-                    write_atomically(self._path, [f"{warning}\n".encode() for warning in warnings], flush=False)
+                    write_atomically(self._path, [f"{warning}\n".encode() for warning in warnings], fsync=False)
                 else:
                     self._path.unlink(missing_ok=True)

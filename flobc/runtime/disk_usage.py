@@ -162,7 +162,7 @@ class DiskUsageMonitor:
     def save(self) -> None:
         """Write all records to the file."""
         with contextlib.suppress(OSError):  # the disk may be the store that is full
-            write_atomically(self._directory / FILE_NAME, [_FILE.dump_json(self._records)], flush=False)
+            write_atomically(self._directory / FILE_NAME, [_FILE.dump_json(self._records)], fsync=False)
 
     def _show(self, record: UsageRecord) -> None:
         usage = record.usage

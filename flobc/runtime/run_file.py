@@ -37,7 +37,7 @@ def record_start(directory: Path, metrics: str) -> int:
     restarts = 0 if before is None else before.restarts + 1
     with suppress(OSError):  # a service must start on a full disk too, and reports that itself
         directory.mkdir(parents=True, exist_ok=True)
-        write_atomically(directory / _NAME, [f"{metrics} {restarts}\n".encode()], flush=False)
+        write_atomically(directory / _NAME, [f"{metrics} {restarts}\n".encode()], fsync=False)
     return restarts
 
 

@@ -41,7 +41,7 @@ def write_records(study: StartedStudy, records: Iterable[BoardRecord], folder: P
     for record in records:
         cls = classes[record.kind]
         path = folder / get_record_path(cls, study.proposed.version.get_card(record.site).name)
-        write_atomically(path, [_format_record(cls, record)], flush=False)
+        write_atomically(path, [_format_record(cls, record)], fsync=False)
 
 
 def load_records(cls: type[FinalBody], study: StartedStudy, folder: Path) -> list[BoardRecord]:

@@ -87,7 +87,7 @@ def read_open(file: IO[bytes], path: Path, limit_bytes: int) -> bytes:
     return file.read()
 
 
-def begin_new(temporary: Path) -> IO[bytes]:
+def open_new(temporary: Path) -> IO[bytes]:
     """Create a new file and open it for writing.
 
     Raises:
@@ -98,7 +98,7 @@ def begin_new(temporary: Path) -> IO[bytes]:
 
 @contextlib.contextmanager
 def replace_atomically(
-    path: Path, *, flush: bool = True, begin: Callable[[Path], IO[bytes]] = begin_new
+    path: Path, *, fsync: bool = True, opener: Callable[[Path], IO[bytes]] = open_new
 ) -> Iterator[IO[bytes]]:
     """Context manager: open a temporary file, which replaces ``path`` if the ``with`` block succeeds.
 
@@ -106,22 +106,22 @@ def replace_atomically(
 
     Args:
         path: The file to create or replace. A missing directory is created.
-        flush: Whether to wait for the disk. Otherwise a power failure may leave a file of the right length with wrong
+        fsync: Whether to wait for the disk. Otherwise a power failure may leave a file of the right length with wrong
             contents, so readers must be able to detect that.
-        begin: Opens the temporary file at the given path.
+        opener: Opens the temporary file at the given path.
 
     Raises:
         OSError: If the file cannot be written. The temporary file is removed in any case.
     """
     temporary = path.with_name(_name_temporary(path.name))
     try:
-        with _open_temporary(temporary, begin) as file:
+        with _open_temporary(temporary, opener) as file:
             yield file
             file.flush()
-            if flush:
+            if fsync:
                 os.fsync(file.fileno())
             os.replace(temporary, path)
-        if flush:
+        if fsync:
             sync_directory(path.parent)
     except BaseException:
         temporary.unlink(missing_ok=True)
@@ -133,28 +133,28 @@ def _name_temporary(name: str) -> str:
     return f".{name}.{os.getpid()}.{threading.get_ident()}.part"
 
 
-def _open_temporary(temporary: Path, begin: Callable[[Path], IO[bytes]]) -> IO[bytes]:
+def _open_temporary(temporary: Path, opener: Callable[[Path], IO[bytes]]) -> IO[bytes]:
     """Open a temporary file, even if its directory is missing or a killed process has left a file of this name."""
     try:
-        return begin(temporary)
+        return opener(temporary)
     except (FileNotFoundError, FileExistsError):
         temporary.parent.mkdir(parents=True, exist_ok=True)
         temporary.unlink(missing_ok=True)
-        return begin(temporary)
+        return opener(temporary)
 
 
-def write_atomically(path: Path, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
+def write_atomically(path: Path, pieces: Iterable[bytes | memoryview], *, fsync: bool = True) -> None:
     """Write a file completely or not at all.
 
     Args:
         path: The file to create or replace. A missing directory is created.
         pieces: Its contents, in order.
-        flush: Whether to wait for the disk; see ``replace_atomically``.
+        fsync: Whether to wait for the disk; see ``replace_atomically``.
 
     Raises:
         OSError: If the file cannot be written.
     """
-    with replace_atomically(path, flush=flush) as file:
+    with replace_atomically(path, fsync=fsync) as file:
         for piece in pieces:
             file.write(piece)
 
@@ -195,7 +195,7 @@ class RecycledFiles:
         self._turn = itertools.count(os.getpid())
         self._last_reused = 0
 
-    def write(self, path: Path | str, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
+    def write(self, path: Path | str, pieces: Iterable[bytes | memoryview], *, fsync: bool = True) -> None:
         """Write a file as ``write_atomically`` does, but in the space of a deleted one if it is large.
 
         Raises:
@@ -203,11 +203,11 @@ class RecycledFiles:
         """
         pieces = list(pieces)
         if sum(map(len, pieces)) < SMALLEST_REUSED_BYTES:
-            if flush or not _write_quickly(os.fspath(path), pieces):
-                write_atomically(Path(path), [b"".join(pieces)], flush=flush)
+            if fsync or not _write_quickly(os.fspath(path), pieces):
+                write_atomically(Path(path), [b"".join(pieces)], fsync=fsync)
             return
 
-        with replace_atomically(Path(path), flush=flush, begin=self._begin) as file:
+        with replace_atomically(Path(path), fsync=fsync, opener=self._open_reused) as file:
             size_bytes = _write_together(file.fileno(), pieces)
             os.ftruncate(file.fileno(), size_bytes)  # the reused file may have been longer
 
@@ -249,7 +249,7 @@ class RecycledFiles:
             else:
                 os.replace(path, self._slots[next(self._turn) % SLOTS])
 
-    def _begin(self, temporary: Path) -> IO[bytes]:
+    def _open_reused(self, temporary: Path) -> IO[bytes]:
         """Open a temporary file for writing. Reuse a deleted file that no process reads, or else create a new file."""
         first = self._last_reused + 1  # ``drop`` fills the slots in turn, so this one is most likely to have a file
         for number in range(first, first + SLOTS):
@@ -264,7 +264,7 @@ class RecycledFiles:
                 return file
             temporary.unlink()  # a reader still has it open
 
-        return begin_new(temporary)
+        return open_new(temporary)
 
 
 def _open_unless_locked(path: Path) -> IO[bytes] | None:

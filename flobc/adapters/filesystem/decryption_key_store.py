@@ -54,7 +54,7 @@ class FileReadingKeys:
         """
         path = self._path(number)
         if not path.exists():
-            with replace_atomically(path, begin=_begin_private) as file:
+            with replace_atomically(path, opener=_open_private) as file:
                 file.write(encode_key(secrets.token_bytes(SEED_BYTES)).encode())
         return load_key_file(path).public_key
 
@@ -160,7 +160,7 @@ class FileSecrets:
                 yield from filter(None, map(_decode_line, file))
 
 
-def _begin_private(temporary: Path) -> IO[bytes]:
+def _open_private(temporary: Path) -> IO[bytes]:
     return os.fdopen(os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, _OWNER_ONLY), "wb")
 
 

@@ -30,12 +30,12 @@ class FileLocalStates:
 
     Args:
         directory: Gets a folder for each trainer, and one for the evaluations.
-        flush: Whether writes wait for the disk. Otherwise a power failure may damage the newest files.
+        fsync: Whether writes wait for the disk. Otherwise a power failure may damage the newest files.
     """
 
-    def __init__(self, directory: Path, *, flush: bool = True) -> None:
+    def __init__(self, directory: Path, *, fsync: bool = True) -> None:
         self._directory = directory
-        self._flush = flush
+        self._fsync = fsync
 
     def read(self, trainer: int, number: int, k: int = 0) -> bytes:
         """Return the state that the last earlier training left, or no bytes."""
@@ -82,7 +82,7 @@ class FileLocalStates:
 
     def _write(self, path: Path, contents: bytes) -> None:
         path.parent.mkdir(0o700, parents=True, exist_ok=True)  # the files reveal something about the trainers' data
-        write_atomically(path, [contents], flush=self._flush)
+        write_atomically(path, [contents], fsync=self._fsync)
 
 
 def _list_earlier(folder: Path, number: int, k: int) -> list[_StateFile]:

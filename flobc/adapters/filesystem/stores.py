@@ -178,21 +178,21 @@ class StoredChunks(LazyChunks):
 class FilePayloads:
     """One file per update: the header's record and the chunks, each preceded by its length.
 
-    With ``flush=False``, a power failure may damage the newest files. Use ``flush=False`` only if payloads can be
+    With ``fsync=False``, a power failure may damage the newest files. Use ``fsync=False`` only if payloads can be
     fetched again, and are checked with ``is_genuine`` when they are read.
     """
 
-    def __init__(self, directory: Path, *, flush: bool = True) -> None:
+    def __init__(self, directory: Path, *, fsync: bool = True) -> None:
         self._directory = directory
         self._files = RecycledFiles(directory)
-        self._flush = flush
+        self._fsync = fsync
 
     def _path(self, update: bytes) -> str:
         return f"{self._directory}/{get_payload_name(update)}"  # a Path takes as long as reading a small file
 
     def put(self, update: bytes, payload: Payload) -> None:
         """Store a payload."""
-        self._files.write(self._path(update), encode_payload(payload), flush=self._flush)
+        self._files.write(self._path(update), encode_payload(payload), fsync=self._fsync)
 
     def get(self, update: bytes) -> Payload | None:
         """Return a payload, or None.
@@ -225,7 +225,7 @@ class FilePayloads:
                 with file:
                     headers.append(_read_header(file, path))
             except DataError:
-                if self._flush:
+                if self._fsync:
                     raise
                 path.unlink(missing_ok=True)  # damaged by a power failure, because it was not flushed
         return sorted(headers, key=lambda header: (header.base_height, header.trainer, header.k))
@@ -239,15 +239,15 @@ class FilePayloads:
 class _DigestFiles:
     """One file per value, named by its digest. Files longer than ``limit_bytes`` are not read.
 
-    With ``flush=False``, a power failure may leave other contents in the newest files.
+    With ``fsync=False``, a power failure may leave other contents in the newest files.
     """
 
     suffix: ClassVar[str]
 
-    def __init__(self, directory: Path, limit_bytes: int = MAX_MODEL_BYTES, *, flush: bool = True) -> None:
+    def __init__(self, directory: Path, limit_bytes: int = MAX_MODEL_BYTES, *, fsync: bool = True) -> None:
         self._directory = directory
         self._limit_bytes = limit_bytes
-        self._flush = flush
+        self._fsync = fsync
         self._files = RecycledFiles(directory)
 
     def _path(self, digest: bytes) -> Path:
@@ -271,7 +271,7 @@ class FileModels(_DigestFiles):
 
     def put(self, digest: bytes, model: Vector) -> None:
         """Store a model."""
-        self._files.write(self._path(digest), [encode_model(model)], flush=self._flush)
+        self._files.write(self._path(digest), [encode_model(model)], fsync=self._fsync)
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model of shape (D,), or None.
@@ -309,7 +309,7 @@ class FileSteps(_DigestFiles):
 
     def put(self, digest: bytes, step: bytes) -> None:
         """Store a step."""
-        self._files.write(self._path(digest), [step], flush=self._flush)
+        self._files.write(self._path(digest), [step], fsync=self._fsync)
 
     def get(self, digest: bytes) -> bytes | None:
         """Return a step, or None. The caller must check its digest."""

@@ -25,7 +25,7 @@ def divide_data(
     genesis: Genesis,
     values: ReleaseValues,
     settings: Mapping[str, str],
-    before: Division | None,
+    previous_division: Division | None,
     checked_attacks: Sequence[str] = (),
 ) -> Division:
     """Return how the values divide the data, after checking that this division and the groups' attacks are possible.
@@ -34,63 +34,76 @@ def divide_data(
         genesis: The chain's genesis.
         values: The release's values.
         settings: The text entries of the chain's ConfigMap: ``shards``, ``partition`` and ``validator-partition``.
-        before: The division that is in force, or None for a new chain.
-        checked_attacks: The attacks that an earlier Job has found to fit ``before``.
+        previous_division: The division that is in force, or None for a new chain.
+        checked_attacks: The attacks that an earlier Job has found to fit ``previous_division``.
 
     Raises:
         UsageError: If the data does not fit the partition or an attack, or the chain forbids this division.
     """
-    groups: list[str] = []
-    for trainer_set in values.trainer_sets:
-        if trainer_set.group:
-            groups += [trainer_set.group] * trainer_set.count
-    if values.own_data and before is not None:  # a party keeps its number and its account while it has no pod
-        groups += before.groups[len(groups) :]
-
-    division = Division(values.shards or int(settings["shards"]), groups)
+    division = Division(values.shards or int(settings["shards"]), _list_pod_groups(values, previous_division))
     attacks = [parse_service_attack(text).attack for text in values.attacks]
 
-    if before is not None:
-        _validate_change(genesis, values, settings, before, division)
+    if previous_division is not None:
+        _validate_change(genesis, values, settings, previous_division, division)
     if genesis.params.privacy.noise and not values.own_data and values.trainers > division.shards:
         raise UsageError(
             f"{values.trainers} trainers would share {division.shards} shards, so two of them would each reveal "
             "something about the same examples; with differential privacy, run at most one trainer for each shard."
         )
 
-    if division == before and set(values.attacks) <= set(checked_attacks):
-        return before  # an ordinary upgrade need not load the task and its data
+    if division == previous_division and set(values.attacks) <= set(checked_attacks):
+        return previous_division  # an ordinary upgrade need not load the task and its data
     if not values.has_data:
         print("this Job has no access to the trainers' data, so only they will check its division")
         return division
 
     task = get_agreed_task(genesis.task, genesis.code)
     seed = int(values.fixed["chain.seed"])
-    assignment = ShardAssignment(0, division.shards, settings["partition"], seed, get_data_directory())
+    assignment = ShardAssignment(
+        index=0, shards=division.shards, partition=settings["partition"], seed=seed, data_directory=get_data_directory()
+    )
     get_shards = cache(partial(build_training_shards, task, assignment))
     for attack in attacks:
-        fit_attack(attack, task, get_shards, 0)
+        fit_attack(attack, task, get_shards, 0)  # for the first trainer, only to check that the attack fits the data
 
     if has_capability(task, PartitionedTask):  # only its trainers know the sizes of its shards
         return division
     return replace(division, sizes=get_shards().count_examples())
 
 
+def _list_pod_groups(values: ReleaseValues, previous_division: Division | None) -> list[str]:
+    """Return the group or party of each trainer pod that has one, in the order of the pods' numbers."""
+    groups: list[str] = []
+    for trainer_set in values.trainer_sets:
+        if trainer_set.group:
+            groups += [trainer_set.group] * trainer_set.count
+
+    # A party keeps its number and its privacy account while it has no pod.
+    if values.own_data and previous_division is not None:
+        groups += previous_division.groups[len(groups) :]
+    return groups
+
+
 def _validate_change(
-    genesis: Genesis, values: ReleaseValues, settings: Mapping[str, str], before: Division, division: Division
+    genesis: Genesis,
+    values: ReleaseValues,
+    settings: Mapping[str, str],
+    previous_division: Division,
+    division: Division,
 ) -> None:
     """Refuse to give examples to other trainers if the chain depends on who has them."""
-    # A party that is added at the end brings new examples. A new pod of a group takes over a shard.
-    kept = division.groups[: len(before.groups)] if values.own_data else division.groups
-    if genesis.params.privacy.noise and Division(division.shards, kept) != before:
+    # A party that is added at the end brings its own examples, so it is left out of the comparison. A new pod of a
+    # group would take over an existing shard, so it counts as a change.
+    compared_groups = division.groups[: len(previous_division.groups)] if values.own_data else division.groups
+    if genesis.params.privacy.noise and Division(division.shards, compared_groups) != previous_division:
         raise UsageError(
             "Other data.shards, trainers.groups or data.parties would give examples to a trainer whose privacy account "
             "does not cover their earlier use; restore these values, or install another release for a new chain."
         )
 
     has_sites = settings["validator-partition"] == BY_SITE or bool(get_sizes(genesis.params))
-    if has_sites and division.shards != before.shards:
+    if has_sites and division.shards != previous_division.shards:
         raise UsageError(
-            f"data.shards is {division.shards}, but the chain's agreed sizes or sites are those of {before.shards} "
-            "shards; restore it, or install another release for a new chain."
+            f"data.shards is {division.shards}, but the chain's agreed sizes or sites are those of "
+            f"{previous_division.shards} shards; restore it, or install another release for a new chain."
         )

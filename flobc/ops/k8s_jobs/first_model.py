@@ -31,11 +31,11 @@ def build_first_model(arguments: Sequence[str]) -> None:
     task = get_agreed_task(genesis.task, genesis.code)
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(get_data_directory(), seed))
-    first = compute_first_model(task, genesis.model, seed)
+    first_model = compute_first_model(task, genesis.model, seed)
 
-    if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
+    if compute_model_digest(first_model, genesis.model.chunk_size) != genesis.initial_model:
         raise UsageError(
             f"With the seed {seed}, this machine computes another first model than the chain's; correct "
             "chain.seed, or run validators on machines with the processor type on which the chain was created."
         )
-    models.put(genesis.initial_model, first)
+    models.put(genesis.initial_model, first_model)

@@ -82,12 +82,12 @@ def _check_upgrade(client: NamespaceClient, chain: StoredObject, values: Release
     if genesis.params.admission.mode == "allowlist":
         _require_founders(client, values)
 
-    before = read_division(chain.annotations)
+    previous_division = read_division(chain.annotations)
     settings = {key: chain.entries[key].decode() for key in _DIVISION_SETTINGS}
     checked_attacks = json.loads(chain.annotations.get(CHECKED_ATTACKS, "[]"))
-    division = divide_data(genesis, values, settings, before, checked_attacks)
+    division = divide_data(genesis, values, settings, previous_division, checked_attacks)
 
-    if division != before or (values.has_data and values.attacks != checked_attacks):
+    if division != previous_division or (values.has_data and values.attacks != checked_attacks):
         client.annotate(name, _build_division_annotations(division, values))
     print("the chain exists already")
 
@@ -98,6 +98,7 @@ def _build_division_annotations(division: Division, values: ReleaseValues) -> di
 
 
 def _require_founders(client: NamespaceClient, values: ReleaseValues) -> None:
+    """Check that every trainer of the release has a key in the founders' Secret, as an allowlist requires."""
     keys = client.get("secrets", os.environ["TRAINER_KEYS"]).entries
     for trainer in values.list_trainers(values.trainers):
         if trainer.key_entry not in keys:
@@ -108,6 +109,10 @@ def _require_founders(client: NamespaceClient, values: ReleaseValues) -> None:
 
 
 def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValues, folder: Path) -> None:
+    """Create a new chain in the temporary ``folder``, and store its keys, invitation and genesis in Kubernetes.
+
+    Keys that are already in a Secret are reused. ``options`` are those of ``flobc ops genesis``.
+    """
     root = folder / "chain"
     founders = list(values.list_trainers(values.founders))
     secrets = (
@@ -115,10 +120,10 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
         _KeySecret("validator", [f"validator-{index}" for index in range(len(values.validators))]),
     )
 
-    missing = []
+    missing_secrets = []
     for secret in secrets:
         if not secret.restore(client, root):
-            missing.append(secret)
+            missing_secrets.append(secret)
     operator = _ensure_operator(client, folder) if "OPERATOR_KEY" in os.environ else None
 
     first_options = list_first_options(values)
@@ -128,11 +133,11 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
     create_chain(root, [*options, *first_options, *operator_option, *name_options])
 
     genesis = load_genesis(root)
-    settings = _choose_division_settings(values, load_settings(root, genesis.params))
-    division = divide_data(genesis, values, settings, None)
+    division_settings = _choose_division_settings(values, load_settings(root, genesis.params))
+    division = divide_data(genesis, values, division_settings, None)
 
     # Refused values must leave no keys of nodes behind, so these are stored only now. The ConfigMap comes last.
-    for secret in missing:
+    for secret in missing_secrets:
         secret.store(client, root)
     if operator is not None:
         ensure_invitation(client, genesis, operator, folder)
@@ -145,7 +150,7 @@ def _create(client: NamespaceClient, options: Sequence[str], values: ReleaseValu
         **_build_division_annotations(division, values),
     }
     entries = {"genesis": (root / "genesis").read_bytes()}
-    client.create("configmaps", os.environ["CHAIN"], entries, annotations, texts=settings)
+    client.create("configmaps", os.environ["CHAIN"], entries, annotations, texts=division_settings)
 
 
 def _count_first_shards(values: ReleaseValues) -> int:
@@ -157,7 +162,8 @@ def list_first_options(values: ReleaseValues) -> list[str]:
     """Return the options with which ``flobc up`` would start these trainers."""
     options = ["--trainers", str(values.founders)]
 
-    # The command divides the data among the founders. With other shards, it would check and agree on the wrong ones.
+    # ``flobc ops genesis`` divides the data into one shard per founder. If the release has another number of shards,
+    # the command would check, and record the sizes of, shards that no trainer gets. So it gets no partition then.
     has_founders_shards = (values.shards or _count_first_shards(values)) == values.founders
     if values.fixed["data.partition"] and values.has_data and has_founders_shards:
         options += ["--partition", values.fixed["data.partition"]]
@@ -165,13 +171,16 @@ def list_first_options(values: ReleaseValues) -> list[str]:
 
 
 def _choose_division_settings(values: ReleaseValues, resolved: ResolvedSettings) -> dict[str, str]:
-    """Return the entries of ``_DIVISION_SETTINGS``. A task or a preset may have chosen the partitions."""
-    shards = values.shards or _count_first_shards(values)
+    """Return the ConfigMap entries that say how the data is divided: the number of shards and both partitions.
+
+    The partitions come from ``resolved``, the new chain's settings, because a task or a preset may have chosen them.
+    """
+    num_shards = values.shards or _count_first_shards(values)
     has_sites = resolved.validator_partition == BY_SITE or resolved.sizes == SHARD_SIZES
-    if has_sites and shards != values.founders:
+    if has_sites and num_shards != values.founders:
         raise UsageError(
             f"The task {resolved.task} has one site for each of the {values.founders} founders, but the data would "
-            f"have {shards} shards; omit data.shards and genesis.founders."
+            f"have {num_shards} shards; omit data.shards and genesis.founders."
         )
 
     return {
@@ -219,24 +228,24 @@ def _require_provided(client: NamespaceClient) -> None:
         TransientError: If one is missing, because a store such as Vault may still deliver it.
         UsageError: If the invitation is missing.
     """
-    missing = [name for name in os.environ.get("PROVIDED", "").split() if client.find("secrets", name) is None]
-    if os.environ.get("INVITATION") in missing:
+    missing_secrets = [name for name in os.environ.get("PROVIDED", "").split() if client.find("secrets", name) is None]
+    if os.environ.get("INVITATION") in missing_secrets:
         raise UsageError(
             f"The Secret {os.environ['INVITATION']} does not exist, and an invitation can be signed only for an "
             "existing chain. Omit genesis.invitation.existingSecret, so that this Job signs one."
         )
-    if missing:
+    if missing_secrets:
         raise TransientError(
-            f"The values name Secrets that do not exist yet: {', '.join(missing)}; create them.", RETRY_S
+            f"The values name Secrets that do not exist yet: {', '.join(missing_secrets)}; create them.", RETRY_S
         )
 
 
 def create_chain(root: Path, options: Sequence[str]) -> None:
     """Run ``flobc ops genesis`` as a process; it parses the options and reports errors itself."""
     command = [sys.executable, "-m", "flobc.cli.main", "ops", "genesis", "--quiet", "--dir", str(root), *options]
-    done = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
-    if done.returncode:
-        raise SystemExit(done.returncode)
+    process = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
+    if process.returncode:
+        raise SystemExit(process.returncode)
 
 
 def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) -> None:
@@ -270,6 +279,7 @@ def load_operator(client: NamespaceClient, folder: Path) -> Identity:
 
 
 def _ensure_operator(client: NamespaceClient, folder: Path) -> Identity:
+    """Return the operator's key. Create the key and its Secret first if the Secret does not exist."""
     if client.find("secrets", os.environ["OPERATOR_KEY"]) is None:
         create_key_file(folder / "new-operator")
         entries = {"operator": (folder / "new-operator").read_bytes()}
@@ -286,16 +296,16 @@ def ensure_invitation(client: NamespaceClient, genesis: Genesis, operator: Ident
     """
     name = os.environ["INVITATION"]
     path = folder / "invitation"
-    stored = client.find("secrets", name)
+    secret = client.find("secrets", name)
 
-    if stored is None:
+    if secret is None:
         max_joins = int(os.environ["MAX_JOINS"])
         until_height = int(os.environ["UNTIL_HEIGHT"])
         create_invitation(path, build_initial_state(genesis), operator, max_joins, until_height)
         client.create("secrets", name, {"invitation": path.read_bytes()})
         return
 
-    write_private(path, stored.entries["invitation"])
+    write_private(path, secret.entries["invitation"])
     try:
         load_invitation(path, genesis)
     except UsageError as error:

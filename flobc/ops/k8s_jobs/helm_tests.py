@@ -49,19 +49,20 @@ def try_servers(arguments: Sequence[str]) -> None:
 def _write_to_kafka(kafka: KafkaSettings) -> None:
     """Write a record to a temporary topic, and check that it can be read back."""
     name = f"flobc.test.{uuid.uuid4().hex}"
-    sent = uuid.uuid4().bytes
-    ensure_topic(kafka, name, 1, KEPT_S)
+    test_value = uuid.uuid4().bytes
+    num_partitions = 1
+    ensure_topic(kafka, name, num_partitions, KEPT_S)
 
     with ExitStack() as stack:
         stack.callback(delete_topic, kafka, name)
         topic = stack.enter_context(KafkaTopic(kafka, name))
 
         try:
-            topic.append(b"test", sent).result(READ_S)
+            topic.append(b"test", test_value).result(READ_S)
         except TimeoutError as error:
             raise TransientError(f"Kafka did not acknowledge a record in {READ_S} s.", READ_S) from error
 
-        if [entry.value for entry in topic.read(READ_S)] != [sent]:
+        if [entry.value for entry in topic.read(READ_S)] != [test_value]:
             raise DataError(f"Kafka lost or changed a record that was written to {name}; see Kafka's log.")
 
 
@@ -76,13 +77,13 @@ def _ask_redis(settings: LedgerSettings, prefix: str) -> None:
     """Write a temporary value, and check that it can be read back."""
     with closing(RedisClient(settings.build_redis(prefix))) as client:
         key = client.key("test", uuid.uuid4().hex)
-        sent = uuid.uuid4().hex.encode()
-        client.call("SET", key, sent, "EX", 60)
-        stored = client.call("GET", key)
+        test_value = uuid.uuid4().hex.encode()
+        client.call("SET", key, test_value, "EX", 60)
+        stored_value = client.call("GET", key)
         client.call("UNLINK", key)
 
-    if stored != sent:
-        raise DataError(f"Redis at {client.address} returned {stored!r} instead of {sent!r}.")
+    if stored_value != test_value:
+        raise DataError(f"Redis at {client.address} returned {stored_value!r} instead of {test_value!r}.")
 
 
 def verify_served_chain(arguments: Sequence[str]) -> None:
@@ -93,18 +94,18 @@ def verify_served_chain(arguments: Sequence[str]) -> None:
         TransientError: If no block arrives.
     """
     path = Path(os.environ.get("GENESIS", "/chain/genesis")).resolve()
-    chain = get_chain_id(load_genesis_file(path))
-    ledgers = split_addresses(arguments[0])
+    chain_id = get_chain_id(load_genesis_file(path))
+    ledger_addresses = split_addresses(arguments[0])
     tls = find_tls()
 
     def has_block() -> bool:
-        with closing(LedgerReader(ledgers, tls)) as reader:
+        with closing(LedgerReader(ledger_addresses, tls)) as reader:
             return reader.height > 0
 
     wait_until(has_block, "the first block", READY_S)
 
-    with closing(LedgerReader(ledgers, tls)) as reader:
-        if get_chain_id(reader.genesis) != chain:
-            raise VerificationError(0, "CHAIN-1", f"{reader.name} serves another chain than {chain.hex()}")
+    with closing(LedgerReader(ledger_addresses, tls)) as reader:
+        if get_chain_id(reader.genesis) != chain_id:
+            raise VerificationError(0, "CHAIN-1", f"{reader.name} serves another chain than {chain_id.hex()}")
         report = verify_chain(reader, full=False)
-        print(f"verified chain {chain.hex()} up to block {report.height}, head {report.head.hex()}")
+        print(f"verified chain {chain_id.hex()} up to block {report.height}, head {report.head.hex()}")

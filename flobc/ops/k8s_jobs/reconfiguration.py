@@ -72,52 +72,55 @@ def approve_values(options: Sequence[str]) -> None:
 
 
 def _approve(client: NamespaceClient, options: Sequence[str]) -> None:
+    """Compare ``options`` with those in the chain's ConfigMap, and let the validators approve any difference."""
     chain = client.get("configmaps", os.environ["CHAIN"])
-    wanted = " ".join(options)
-    earlier = [chain.annotations[name] for name in (OPTIONS, NEXT_OPTIONS) if name in chain.annotations]
-    if all(text == wanted for text in earlier) and NEXT_PLAN not in chain.annotations:
+    wanted_options = " ".join(options)
+    # The options in force, followed by those of an unfinished upgrade if there is one.
+    earlier_options = [chain.annotations[name] for name in (OPTIONS, NEXT_OPTIONS) if name in chain.annotations]
+    if all(text == wanted_options for text in earlier_options) and NEXT_PLAN not in chain.annotations:
         print("the values change nothing of the chain")
         return
 
-    _validate_change(earlier, wanted)
+    _validate_change(earlier_options, wanted_options)
     read_release_values().require_same_chain(os.environ["CHAIN"], chain.annotations)
 
     genesis = decode(Genesis, chain.entries["genesis"])
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
-        asked = None
-        changes_rules = any(_omit_validators(text.split(" ")) != _omit_validators(options) for text in earlier)
+        new_rules = None
+        changes_rules = any(_omit_validators(text.split(" ")) != _omit_validators(options) for text in earlier_options)
         if changes_rules:
             first_options = chain.annotations[FIRST_OPTIONS].split()
-            asked = _build_configuration(genesis, [*options, *first_options], Path(folder) / "chain")
+            new_rules = _build_configuration(genesis, [*options, *first_options], Path(folder) / "chain")
 
-        safe = max(reversed(earlier), key=_count_validators)  # these values delete no pod that may be needed
+        # The earlier options with the most validators delete no pod that the chain may still need.
+        safe_options = max(reversed(earlier_options), key=_count_validators)
         try:
             state = _read_state(genesis, ledger)
         except TransientError as error:
-            if safe == wanted:
+            if safe_options == wanted_options:
                 print("no ledger answers, so the earlier change stays approved; this upgrade may repair the release")
                 return
             raise UsageError(
                 "The chain can change only while it runs. Repair the release first, with the validators and "
-                f"the rules of '{safe}'. {error}"
+                f"the rules of '{safe_options}'. {error}"
             ) from error
 
-        deletes_pods = _count_validators(wanted) < _count_validators(safe)
+        deletes_pods = _count_validators(wanted_options) < _count_validators(safe_options)
         upgrade = _Upgrade(client, chain.annotations, options, deletes_pods, ledger)
-        upgrade.approve(state, asked, Path(folder))
+        upgrade.approve(state, new_rules, Path(folder))
 
 
-def _validate_change(earlier: Sequence[str], wanted: str) -> None:
-    """Refuse a change from the ``earlier`` options that this Job may not approve, or cannot."""
+def _validate_change(earlier_options: Sequence[str], wanted_options: str) -> None:
+    """Refuse a change from the ``earlier_options`` options that this Job may not approve, or cannot."""
     if os.environ["AUTO_APPROVE"] != "true":
         raise UsageError(
-            f"The values change the chain from '{earlier[0]}' to '{wanted}', but "
+            f"The values change the chain from '{earlier_options[0]}' to '{wanted_options}', but "
             "reconfiguration.autoApprove is false; set it to true, or restore the values."
         )
 
     for flag in _AGREEMENTS:
-        flag_values = re.compile(rf"{flag}[ =](.+?)(?= --|$)")
-        if any(flag_values.findall(text) != flag_values.findall(wanted) for text in earlier):
+        flag_pattern = re.compile(rf"{flag}[ =](.+?)(?= --|$)")
+        if any(flag_pattern.findall(text) != flag_pattern.findall(wanted_options) for text in earlier_options):
             raise UsageError(
                 f"chain.options change {flag}, which applies only to a new chain; restore it, and make the change "
                 f"with flobc ops reconfigure propose {flag}."
@@ -142,41 +145,48 @@ class _Upgrade:
     deletes_pods: bool
     ledger: LedgerClient
 
-    def approve(self, state: ChainState, asked: Configuration | None, folder: Path) -> None:
-        """Approve the validators of the options, and the params and training of ``asked``; None keeps the chain's.
+    def approve(self, state: ChainState, new_rules: Configuration | None, folder: Path) -> None:
+        """Build the plan for this upgrade, and send the approvals of the release's validators to the log.
 
-        Keys go to ``folder``.
+        The plan of an unfinished earlier upgrade is withdrawn first. If the new plan only removes validators, this
+        waits until a block has carried it out.
+
+        Args:
+            state: The chain's newest certified state.
+            new_rules: The configuration with the new params and training settings, or None to keep the chain's.
+            folder: A temporary directory for the validators' key files.
         """
         genesis = state.genesis
-        text = " ".join(self.options)
-        keys, created = _load_keys(self.client, _count_validators(text), folder)
+        options_text = " ".join(self.options)
+        keys, new_key_files = _load_keys(self.client, _count_validators(options_text), folder)
 
         with KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0]) as log:
             if NEXT_PLAN in self.annotations:
                 timeout_s = math.inf if self.deletes_pods else SETTLE_S
                 state = _withdraw(genesis, self.ledger, log, state, list(keys.values()), timeout_s)
 
-            plan = _build_plan(state, keys, _count_validators(text), asked or state.configuration)
+            plan = _build_plan(state, keys, _count_validators(options_text), new_rules or state.configuration)
             if plan is None:
-                _record(self.client, self.options)
+                _record_options_in_force(self.client, self.options)
                 return
             self._require_blocks(state)
 
             # The keys and the plan are stored first, so that a later Job can finish or withdraw what was approved.
-            if created:
-                self.client.add_entries(os.environ["VALIDATOR_KEYS"], created)
-            self.client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: text, NEXT_PLAN: encode(plan).hex()})
+            if new_key_files:
+                self.client.add_entries(os.environ["VALIDATOR_KEYS"], new_key_files)
+            self.client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: options_text, NEXT_PLAN: encode(plan).hex()})
             send_approvals(log, state, plan, _list_in_force(state, list(keys.values())))
         print(f"approved as of block {state.height}: {len(plan.configuration.validators)} validators")
 
         # A plan with new validators waits for their pods, which Helm has yet to create.
         if set(plan.configuration.validators) < set(state.validators):
-            _wait(genesis, self.ledger, plan)
+            _wait_until_carried_out(genesis, self.ledger, plan)
 
     def _require_blocks(self, state: ChainState) -> None:
-        # Until Helm changes the pods, they run with the earlier value.
+        """Refuse the upgrade if training has ended, because no further block could carry out a plan."""
+        # Validators must leave before Helm changes any pod, and until then the pods run with the earlier ``rounds``.
         rounds = self.annotations.get(ROUNDS, "0") if self.deletes_pods else os.environ["ROUNDS"]
-        if 0 < int(rounds) <= state.height:
+        if 0 < int(rounds) <= state.height:  # 0 means that training never ends
             raise UsageError(
                 f"Training has ended at block {state.height}, so no block could change the chain; raise rounds in an "
                 "upgrade of its own first."
@@ -197,22 +207,25 @@ def await_values(options: Sequence[str]) -> None:
     if chain.annotations.get(NEXT_OPTIONS) == " ".join(options):
         plan = decode(Plan, bytes.fromhex(chain.annotations[NEXT_PLAN]))
         with closing(_open_ledger()) as ledger:
-            _wait(decode(Genesis, chain.entries["genesis"]), ledger, plan)
-        _record(client, options)
+            _wait_until_carried_out(decode(Genesis, chain.entries["genesis"]), ledger, plan)
+        _record_options_in_force(client, options)
 
 
 def _wait_for_approval(client: NamespaceClient, options: str) -> None:
+    """Wait until the chain's ConfigMap shows ``options`` as in force, or as approved by ``approve_values``."""
+
     def is_approved() -> bool:
         annotations = client.get("configmaps", os.environ["CHAIN"]).annotations
         return options in (annotations.get(OPTIONS, options), annotations.get(NEXT_OPTIONS))
 
     try:
         wait_until(is_approved, "the approval", APPROVAL_S)
-    except TransientError as error:  # retries would keep this Job, and so block the one for corrected values
+    except TransientError as error:
+        # Kubernetes would retry a transient error, and this Job would then block the Job for corrected values.
         raise UsageError(f"The validators have not approved '{options}'; see the log of the approve Job.") from error
 
 
-def _record(client: NamespaceClient, options: Sequence[str]) -> None:
+def _record_options_in_force(client: NamespaceClient, options: Sequence[str]) -> None:
     client.annotate(os.environ["CHAIN"], {OPTIONS: " ".join(options), NEXT_OPTIONS: None, NEXT_PLAN: None})
     print("the chain is as the values say")
 
@@ -248,16 +261,16 @@ def _build_configuration(genesis: Genesis, options: Sequence[str], root: Path) -
     if operator:
         options = [*options, "--operator", operator.hex()]
     create_chain(root, options)
-    other = load_genesis(root)
+    new_genesis = load_genesis(root)
 
-    fixed = _list_fixed(genesis)
-    for what, value in _list_fixed(other).items():
-        if value != fixed[what]:
+    fixed_values = _list_fixed(genesis)
+    for description, value in _list_fixed(new_genesis).items():
+        if value != fixed_values[description]:
             raise UsageError(
-                f"chain.options change {what}, which is fixed for the life of a chain; restore them, or install "
+                f"chain.options change {description}, which is fixed for the life of a chain; restore them, or install "
                 "another release for a new chain."
             )
-    return get_first_configuration(other)
+    return get_first_configuration(new_genesis)
 
 
 def _list_fixed(genesis: Genesis) -> dict[str, object]:
@@ -271,66 +284,78 @@ def _list_fixed(genesis: Genesis) -> dict[str, object]:
 
 def _load_keys(client: NamespaceClient, count: int, folder: Path) -> tuple[dict[str, Identity], dict[str, bytes]]:
     """Return all keys of the release's validators by name, at least ``count``, and the files of those that are new."""
-    name = os.environ["VALIDATOR_KEYS"]
-    stored = client.get("secrets", name).entries
-    wanted = [f"validator-{index}" for index in range(count)]
-    if os.environ.get("PROVIDED") == name:
-        require_keys(name, stored, wanted)
+    secret_name = os.environ["VALIDATOR_KEYS"]
+    stored_keys = client.get("secrets", secret_name).entries
+    wanted_names = [f"validator-{index}" for index in range(count)]
+    if os.environ.get("PROVIDED") == secret_name:
+        require_keys(secret_name, stored_keys, wanted_names)
 
-    for node, key in stored.items():
+    for node, key in stored_keys.items():
         write_private(folder / "keys" / node, key)
 
-    created = {}
-    for node in wanted:
-        if node not in stored:
+    new_key_files = {}
+    for node in wanted_names:
+        if node not in stored_keys:
             create_key_file(folder / "keys" / node)
-            created[node] = (folder / "keys" / node).read_bytes()
+            new_key_files[node] = (folder / "keys" / node).read_bytes()
 
     keys = {path.name: load_key_file(path) for path in (folder / "keys").glob("validator-*")}
-    return keys, created
+    return keys, new_key_files
 
 
 def _list_in_force(state: ChainState, keys: Sequence[Identity]) -> list[Identity]:
     return [key for key in keys if key.public_key in state.validators]
 
 
-def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, asked: Configuration) -> Plan | None:
-    """Return the plan for the first ``count`` keys and the params and training of ``asked``; None if in force.
+def _build_plan(
+    state: ChainState, keys: Mapping[str, Identity], num_validators: int, rules: Configuration
+) -> Plan | None:
+    """Return the plan that makes the chain follow the release's values, or None if it already does.
 
-    Validators of other parties stay.
+    Validators whose keys the release does not have belong to other parties, and stay.
+
+    Args:
+        state: The chain's newest certified state.
+        keys: All validator keys of the release, by their names in the Secret.
+        num_validators: The number of validators that the release should have. They get the first keys.
+        rules: The configuration with the wanted params and training settings.
 
     Raises:
         UsageError: If the release has the keys of fewer validators than a quorum.
     """
-    present = {key.public_key for key in _list_in_force(state, list(keys.values()))}
-    wanted = {keys[f"validator-{index}"].public_key for index in range(count)}
-    training = decode_train_settings(asked.training)
-    has_training = training == decode_train_settings(state.configuration.training)
-    if wanted == present and has_training and omit_agreements(asked.params) == omit_agreements(state.params):
+    current_keys = {key.public_key for key in _list_in_force(state, list(keys.values()))}
+    wanted_keys = {keys[f"validator-{index}"].public_key for index in range(num_validators)}
+    training = decode_train_settings(rules.training)
+    has_same_training = training == decode_train_settings(state.configuration.training)
+    if (
+        wanted_keys == current_keys
+        and has_same_training
+        and omit_agreements(rules.params) == omit_agreements(state.params)
+    ):
         return None
 
-    if len(present) < state.quorum:
+    if len(current_keys) < state.quorum:
         raise UsageError(
-            f"This release has the keys of {len(present)} of the chain's {len(state.validators)} validators, but "
+            f"This release has the keys of {len(current_keys)} of the chain's {len(state.validators)} validators, but "
             f"{state.quorum} must approve a change; make it with flobc ops reconfigure first."
         )
 
-    pods = read_release_values().validators
-    names = {keys[f"validator-{index}"].public_key: pods[index] for index in range(count)}
-    changes = Changes(wanted - present, present - wanted, training=training, names=names)
-    return build_plan(state, changes, asked.params)
+    pod_names = read_release_values().validators
+    names = {keys[f"validator-{index}"].public_key: pod_names[index] for index in range(num_validators)}
+    changes = Changes(wanted_keys - current_keys, current_keys - wanted_keys, training=training, names=names)
+    return build_plan(state, changes, rules.params)
 
 
 def _withdraw(
     genesis: Genesis, ledger: LedgerClient, log: Topic, state: ChainState, keys: Sequence[Identity], timeout_s: float
 ) -> ChainState:
-    """Withdraw the plan of an upgrade that did not finish, and return a state that shows whether that came in time.
+    """Withdraw the plan of an upgrade that did not finish, and return the chain's state afterwards.
 
-    A block may have closed just before the withdrawal, so only the one after it shows this. Without it, the state may
-    be outdated. That is harmless unless pods are deleted: a plan from an outdated state fails, and ``await_values``
-    says so.
+    A block that closed just before the withdrawal may still carry out the plan, so this waits up to ``timeout_s`` for
+    two more blocks. If they do not come, the returned state may be outdated. That is harmless unless pods are deleted:
+    a plan that is built from an outdated state fails, and ``await_values`` reports this.
     """
-    send_approvals(log, state, None, _list_in_force(state, keys))
+    send_approvals(log, state, None, _list_in_force(state, keys))  # approving no plan withdraws the earlier approval
     print(f"withdrew the plan of an earlier upgrade; waiting for block {state.height + 2}")
 
     def is_settled() -> bool:
@@ -342,7 +367,8 @@ def _withdraw(
     return _read_state(genesis, ledger)
 
 
-def _wait(genesis: Genesis, ledger: LedgerClient, plan: Plan) -> None:
+def _wait_until_carried_out(genesis: Genesis, ledger: LedgerClient, plan: Plan) -> None:
+    """Wait without a time limit until a block has changed the chain, and check that it carried out ``plan``."""
     while True:
         try:
             state = wait_for_plan(genesis, ledger, plan, math.inf, print)

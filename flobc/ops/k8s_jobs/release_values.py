@@ -92,9 +92,9 @@ class ReleaseValues:
         """Yield the first ``count`` trainers. Those beyond the release's pods continue its last StatefulSet."""
         for number in range(count):
             pod = number // self.per_pod
-            owner = next(each for each in reversed(self.trainer_sets) if each.first <= pod)
-            prefix = f"trainer-{owner.group}" if owner.group else "trainer"
-            (name,) = name_nodes(f"{owner.name}-{pod}", [number], self.per_pod)
+            trainer_set = next(candidate for candidate in reversed(self.trainer_sets) if candidate.first <= pod)
+            prefix = f"trainer-{trainer_set.group}" if trainer_set.group else "trainer"
+            (name,) = name_nodes(f"{trainer_set.name}-{pod}", [number], self.per_pod)
             yield Trainer(name, f"{prefix}-{number}")
 
     def require_same_chain(self, chain: str, annotations: Mapping[str, str]) -> None:
@@ -103,12 +103,12 @@ class ReleaseValues:
         Raises:
             UsageError: It names the first value that has changed.
         """
-        for key, before in json.loads(annotations.get(FIXED, "{}")).items():
-            if self.fixed[key] != before:
+        for key, original_value in json.loads(annotations.get(FIXED, "{}")).items():
+            if self.fixed[key] != original_value:
                 raise UsageError(
                     f"{key} is {json.dumps(self.fixed[key])}, but the chain in ConfigMap {chain} has "
-                    f"{json.dumps(before)}, which is fixed for the life of a chain; restore it, or install another "
-                    "release for a new chain."
+                    f"{json.dumps(original_value)}, which is fixed for the life of a chain; restore it, or install "
+                    "another release for a new chain."
                 )
 
 
@@ -119,13 +119,13 @@ def read_release_values() -> ReleaseValues:
 
 def parse_release_values(text: str) -> ReleaseValues:
     """Return the values in the JSON that the template ``flobc.jobValues`` writes."""
-    given = json.loads(text)
-    trainer_sets = tuple(TrainerSet(**each) for each in given["trainerSets"])
+    document = json.loads(text)
+    trainer_sets = tuple(TrainerSet(**fields) for fields in document["trainerSets"])
     return ReleaseValues(
-        fixed=given["fixed"],
-        shards=given["shards"],
-        has_data=given["hasData"],
-        own_data=given["ownData"],
+        fixed=document["fixed"],
+        shards=document["shards"],
+        has_data=document["hasData"],
+        own_data=document["ownData"],
         trainer_sets=trainer_sets,
-        validators=tuple(given["validators"]),
+        validators=tuple(document["validators"]),
     )

@@ -9,15 +9,16 @@ from flobc.ops.k8s_jobs.connection import open_namespace
 
 
 def set_scale(arguments: Sequence[str]) -> None:
-    """Set those numbers of pods that changed since the Job's last run.
+    """Scale each workload whose number of pods in the values has changed since this Job last ran.
 
-    Each argument is RESOURCE/NAME=COUNT. A ratio in place of COUNT sets its first number if either number changed.
+    Each argument is RESOURCE/NAME=COUNT. COUNT may also be a ratio A:B; the workload then gets A pods whenever A or B
+    has changed. The applied values are recorded as annotations of the ConfigMap that APPLIED names.
     """
     client = open_namespace()
-    applied = client.get("configmaps", os.environ["APPLIED"]).annotations
+    applied_counts = client.get("configmaps", os.environ["APPLIED"]).annotations
 
     for argument in arguments:
-        resource, _, wanted = argument.partition("=")
-        if applied.get(resource) != wanted:
-            client.set_replicas(resource, int(wanted.partition(":")[0]))
-            client.annotate(os.environ["APPLIED"], {resource: wanted})
+        resource, _, wanted_count = argument.partition("=")
+        if applied_counts.get(resource) != wanted_count:
+            client.set_replicas(resource, int(wanted_count.partition(":")[0]))
+            client.annotate(os.environ["APPLIED"], {resource: wanted_count})

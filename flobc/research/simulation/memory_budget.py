@@ -88,7 +88,7 @@ def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags
 def move_to_disk(stores: Stores) -> Stores:
     """Return ``stores`` with temporary files for updates, models and residuals. They are deleted after their use."""
     folder = Path(tempfile.mkdtemp(prefix="flobc-"))
-    payloads = FilePayloads(folder / "payloads", flush=False)
+    payloads = FilePayloads(folder / "payloads", fsync=False)
     weakref.finalize(payloads, shutil.rmtree, folder, ignore_errors=True)
     return dataclasses.replace(
         stores,

@@ -614,4 +614,4 @@ def open_stores(
             if scenario is None:
                 yield dataclasses.replace(stores, noise_key=open_noise_key(root) if needs_noise_key else None)
             else:  # simulations are not resumed, so payloads need not survive a power failure
-                yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", flush=False))
+                yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", fsync=False))

@@ -32,7 +32,7 @@ class TrainerStates:
             if directory is None:
                 self._temporary_directory = tempfile.TemporaryDirectory(prefix="flobc-states-")
                 directory = Path(self._temporary_directory.name)
-            self.files = FileLocalStates(directory, flush=self._temporary_directory is None)
+            self.files = FileLocalStates(directory, fsync=self._temporary_directory is None)
 
     def choose_test(self, height: int) -> Callable[[Vector, Examples], dict[str, float]] | None:
         """Return the task's own test of the round ``height``, or None if the ordinary test applies."""

@@ -74,7 +74,7 @@ def write_page(results: Results, folder: Path) -> None:
         OSError: If a file cannot be written.
     """
     for name, content in render_results(results).items():
-        write_atomically(folder / name, [content], flush=False)
+        write_atomically(folder / name, [content], fsync=False)
 
 
 def summarise_results(results: Results) -> list[tuple[str, str]]:

@@ -383,7 +383,7 @@ def main() -> None:
     logging.getLogger("flobc.script").setLevel(logging.INFO)  # the sandbox keeps no other file with a script's output
 
     check = Job(inputs, data).check()
-    write_atomically(work / CHECK, [check.model_dump_json().encode()], flush=False)
+    write_atomically(work / CHECK, [check.model_dump_json().encode()], fsync=False)
     gc.freeze()  # or the exit would spend half a second on the objects of torch
 
 

@@ -726,7 +726,7 @@ class SiteService:
         set_metrics(self._meter, overview)
 
     def _write(self, overview: Overview) -> None:
-        write_atomically(self._directory.public / OVERVIEW, [overview.model_dump_json(indent=1).encode()], flush=False)
+        write_atomically(self._directory.public / OVERVIEW, [overview.model_dump_json(indent=1).encode()], fsync=False)
         self._overview = overview
 
     def _log_news(self) -> None:

@@ -358,7 +358,7 @@ class Supervisor:
         progress = self._progress.model_copy(update=changes)
         if progress != self._progress:
             self._progress = progress
-            write_atomically(self._work / PROGRESS, [progress.model_dump_json().encode()], flush=False)
+            write_atomically(self._work / PROGRESS, [progress.model_dump_json().encode()], fsync=False)
 
 
 def _find_forwarded(name: str) -> str | None:

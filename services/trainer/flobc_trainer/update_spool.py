@@ -127,7 +127,7 @@ def open_trainer(settings: TrainerSettings, chain: bytes, spec: TrainerSpec) -> 
         spool=FilePayloads(spool),
         signed=FileLastHeader(settings.data / _SIGNED, chain, key),
         # A power failure can only leave an older residual in a reused file, which is no worse than losing it.
-        residuals=residual_store(residuals, flush=False),
+        residuals=residual_store(residuals, fsync=False),
         finished=settings.data / f"finished-{chain.hex()[:16]}-{key.hex()[:16]}",
     )
     return StoredTrainer(spec, storage)
@@ -162,8 +162,8 @@ class SavedModelFiles:
             OSError: If the disk does not take it.
         """
         self._model.unlink(missing_ok=True)  # first, so that the disk never needs room for two
-        write_atomically(self._model, [encode_model(model)], flush=False)
-        write_atomically(self._header, [encode(header)], flush=False)
+        write_atomically(self._model, [encode_model(model)], fsync=False)
+        write_atomically(self._header, [encode(header)], fsync=False)
 
     def load(self) -> tuple[Header, Vector] | None:
         """Return the header and the model, or None if one of the two is missing.

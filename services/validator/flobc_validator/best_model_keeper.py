@@ -34,6 +34,6 @@ class BestModelKeeper:
         """
         best = choose_best(self._best, parent, child)
         if best is not None and best is not self._best:
-            write_atomically(self._path, [encode(best)], flush=False)
+            write_atomically(self._path, [encode(best)], fsync=False)
             self._best = best
             self._retention.keep_best(best.height)

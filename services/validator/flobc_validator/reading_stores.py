@@ -20,5 +20,5 @@ def open_reading_stores(settings: ValidatorSettings, genesis: Genesis) -> Readin
     chain = get_chain_id(genesis)
     are_updates_kept = settings.keep_payloads or settings.keep_updates
     secrets = FileSecrets(settings.data / "secrets", chain) if are_updates_kept else None
-    payloads = FilePayloads(settings.data / "payloads", flush=False)
+    payloads = FilePayloads(settings.data / "payloads", fsync=False)
     return ReadingStores(FileReadingKeys(settings.data / "reading", chain), secrets, payloads)

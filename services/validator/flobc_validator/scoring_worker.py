@@ -144,7 +144,7 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
         sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
         client = BlobClient(peers, settings.build_tls(), sign=sign)
 
-    payloads = FilePayloads(settings.data / "payloads", flush=False)
+    payloads = FilePayloads(settings.data / "payloads", fsync=False)
     return LearningEngine(
         task,
         genesis,
@@ -153,7 +153,7 @@ def _build_engine(task: Task, genesis: Genesis, settings: ValidatorSettings) -> 
         cache_bytes=CACHE_BYTES,
         reader=build_reader(settings, genesis),
         # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
-        steps=FileSteps(settings.data / "steps", flush=False),
+        steps=FileSteps(settings.data / "steps", fsync=False),
     )
 
 

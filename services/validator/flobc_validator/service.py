@@ -299,7 +299,7 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
         models.put(genesis.initial_model, first)
 
     # No flush is needed for the log or for payloads: Kafka has already acknowledged everything that was read from it.
-    payloads = FilePayloads(settings.data / "payloads", flush=False)
+    payloads = FilePayloads(settings.data / "payloads", fsync=False)
     reading = open_reading_stores(settings, genesis)
 
     # Before a validator seals a block, the secrets of its updates are on disk. So a certified block can be audited.

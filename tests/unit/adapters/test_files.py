@@ -52,5 +52,5 @@ def test_a_payload_that_a_power_cut_has_damaged_is_left_out_where_none_are_flush
     (tmp_path / f"{'ab' * 32}.payload").write_bytes(bytes(100))
     with pytest.raises(DataError):
         FilePayloads(tmp_path).list_headers()
-    assert FilePayloads(tmp_path, flush=False).list_headers() == []
+    assert FilePayloads(tmp_path, fsync=False).list_headers() == []
     assert list(tmp_path.iterdir()) == []

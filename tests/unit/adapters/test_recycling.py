@@ -113,7 +113,7 @@ def test_readers_beside_writers_see_one_file_or_none(tmp_path: Path) -> None:
     files = RecycledFiles(tmp_path)
     for turn in range(200):
         number = turn % len(names)
-        files.write(names[number], [bytes([number]) * SIZE], flush=False)
+        files.write(names[number], [bytes([number]) * SIZE], fsync=False)
         files.drop(names[(turn - 3) % len(names)])
     done.set()
     for reader in readers:
