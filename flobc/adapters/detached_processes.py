@@ -44,10 +44,10 @@ class DetachedProcess:
     def pid(self) -> int | None:
         """The id of the running process, or None."""
         try:
-            number, started = self.pid_file.read_text().split()
+            pid_text, start_time = self.pid_file.read_text().split()
         except (OSError, ValueError):
             return None
-        return int(number) if number.isdigit() and _read_start(int(number)) == started else None
+        return int(pid_text) if pid_text.isdigit() and _read_start_time(int(pid_text)) == start_time else None
 
     def start(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> int:
         """Start the process and return its id. ``environment`` is added to this process's variables.
@@ -86,20 +86,21 @@ class DetachedProcess:
         return 0
 
     def _open_log(self) -> BinaryIO:
+        """Open the log for a new start, or raise UsageError if the process is already running."""
         if self.pid is not None:
             raise UsageError(f"{self.name} is already running (process {self.pid}); stop it first.")
         self.log.parent.mkdir(parents=True, exist_ok=True)
         return self.log.open("ab")
 
     def _record(self, pid: int) -> int:
-        self.pid_file.write_text(f"{pid} {_read_start(pid)}")
+        self.pid_file.write_text(f"{pid} {_read_start_time(pid)}")
         return pid
 
     def wait_until(self, is_ready: Callable[[], bool], timeout_s: float, *, while_busy: bool = False) -> None:
         """Wait until the process is ready.
 
         Args:
-            is_ready: Polled until it returns True.
+            is_ready: The function that is polled until it returns True.
             timeout_s: How long to wait.
             while_busy: Whether to wait for another ``timeout_s`` as long as the process or its children work, for
                 example to load a large model.
@@ -107,20 +108,21 @@ class DetachedProcess:
         Raises:
             FlobcError: If the process ends, or takes too long and is stopped. The message has its log's last lines.
         """
-        until_s = time.monotonic() + timeout_s
+        deadline_s = time.monotonic() + timeout_s
         cpu_s = self._measure_cpu_s() if while_busy else 0.0
 
         while not is_ready():
-            if while_busy and time.monotonic() > until_s:
-                before_s = cpu_s
+            # At the deadline, a process that has used enough CPU time since the last deadline gets another period.
+            if while_busy and time.monotonic() > deadline_s:
+                previous_cpu_s = cpu_s
                 cpu_s = self._measure_cpu_s()
-                if cpu_s - before_s >= _BUSY_SHARE * timeout_s:
-                    until_s = time.monotonic() + timeout_s
+                if cpu_s - previous_cpu_s >= _BUSY_SHARE * timeout_s:
+                    deadline_s = time.monotonic() + timeout_s
 
-            if self.pid is None or time.monotonic() > until_s:
-                ended = "ended" if self.pid is None else f"was not ready after {timeout_s:.0f} s"
-                self.stop(5)
-                raise FlobcError(f"{self.name} {ended}; its log {self.log} ends with: {self.read_last_lines()}")
+            if self.pid is None or time.monotonic() > deadline_s:
+                outcome = "ended" if self.pid is None else f"was not ready after {timeout_s:.0f} s"
+                self.stop(timeout_s=5)
+                raise FlobcError(f"{self.name} {outcome}; its log {self.log} ends with: {self.read_last_lines()}")
             time.sleep(_POLL_S)
 
     def _measure_cpu_s(self) -> float:
@@ -132,8 +134,8 @@ class DetachedProcess:
         if pid is not None:
             with contextlib.suppress(psutil.Error):
                 process = psutil.Process(pid)
-                for each in (process, *process.children(recursive=True)):
-                    times = each.cpu_times()
+                for member in (process, *process.children(recursive=True)):
+                    times = member.cpu_times()
                     total_s += times.user + times.system
         return total_s
 
@@ -146,15 +148,15 @@ class DetachedProcess:
 
     def stop(self, timeout_s: float = _STOP_S) -> bool:
         """Ask the process to end, and kill it after ``timeout_s``. Return whether it ended by itself."""
-        ended = self._signal(signal.SIGTERM, timeout_s)
-        if not ended:
+        has_ended = self._signal(signal.SIGTERM, timeout_s)
+        if not has_ended:
             self._signal(signal.SIGKILL, timeout_s)
         self.pid_file.unlink(missing_ok=True)
-        return ended
+        return has_ended
 
     def kill(self) -> None:
         """Kill the process, as in a crash."""
-        self._signal(signal.SIGKILL, 10)
+        self._signal(signal.SIGKILL, timeout_s=10)
 
     def read_last_lines(self) -> str:
         """Return the last lines of the process's output, as one line."""
@@ -240,25 +242,26 @@ def require_free_port(name: str, host: str, port: int, timeout_s: float) -> None
         time.sleep(_POLL_S)
 
 
-def _read_start(pid: int) -> str:
+def _read_start_time(pid: int) -> str:
     """Return a process's start time as the kernel reports it; empty if it does not exist or has ended."""
     # psutil's create_time changes whenever the system's clock is set, so it cannot identify a process later.
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
-        return _read_start_portably(pid)
+        return _read_start_time_portably(pid)
 
+    # These are the fields after the program's name, which is in parentheses. The state Z means a zombie.
     state = fields[0]
-    threads = int(fields[17])
+    num_threads = int(fields[17])
     start_ticks = fields[19]
     # The first thread may end before the others. Until all have ended, the process holds its ports.
-    has_ended = state == "Z" and threads <= 1
+    has_ended = state == "Z" and num_threads <= 1
     return "" if has_ended else start_ticks
 
 
-def _read_start_portably(pid: int) -> str:
-    """Return a process's start time on systems without /proc."""
-    if Path("/proc/self/stat").exists():
+def _read_start_time_portably(pid: int) -> str:
+    """Return a process's start time from ``ps``, for systems without /proc; empty if the process does not exist."""
+    if Path("/proc/self/stat").exists():  # the system has /proc, so a missing entry means that the process is gone
         return ""
     completed = subprocess.run(["ps", "-o", "lstart=", "-p", str(pid)], capture_output=True, text=True, check=False)
     return completed.stdout.strip().replace(" ", "_")

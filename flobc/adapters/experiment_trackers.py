@@ -65,8 +65,8 @@ class MLflow:
 
     def start(self, name: str, facts: Facts) -> None:
         """Record the parameters."""
-        self._is_own = self._library.active_run() is None
-        if self._is_own:
+        self._has_started_run = self._library.active_run() is None
+        if self._has_started_run:
             self._library.start_run(run_name=name)
         self._library.log_params(dict(facts))
 
@@ -77,7 +77,7 @@ class MLflow:
     def end(self, facts: Facts) -> None:
         """Record the result as tags."""
         self._library.set_tags(dict(facts))
-        if self._is_own:
+        if self._has_started_run:
             self._library.end_run()
 
 
@@ -89,8 +89,8 @@ class WeightsAndBiases:
 
     def start(self, name: str, facts: Facts) -> None:
         """Record the parameters."""
-        self._is_own = self._library.run is None
-        self._run = self._library.init(name=name) if self._is_own else self._library.run
+        self._has_started_run = self._library.run is None
+        self._run = self._library.init(name=name) if self._has_started_run else self._library.run
         self._run.config.update(dict(facts), allow_val_change=True)
 
     def log(self, height: int, values: Mapping[str, float]) -> None:
@@ -100,7 +100,7 @@ class WeightsAndBiases:
     def end(self, facts: Facts) -> None:
         """Record the result in the run's summary."""
         self._run.summary.update(dict(facts))
-        if self._is_own:
+        if self._has_started_run:
             self._run.finish()
 
 
@@ -117,9 +117,9 @@ def open_tracker(name: str, directory: Path | None) -> Tracker:
     Raises:
         UsageError: If the tracker's package is not installed.
     """
-    module, kind = _TRACKERS[name]
-    own_directory = None if directory is None else directory / name
+    module, tracker_class = _TRACKERS[name]
+    tracker_directory = None if directory is None else directory / name
     try:
-        return kind(importlib.import_module(module), own_directory)
+        return tracker_class(importlib.import_module(module), tracker_directory)
     except ImportError as error:
         raise UsageError(f"Tracking with {name} needs the package {name}: pip install {name}") from error

@@ -183,8 +183,8 @@ class _RemoteFile(io.RawIOBase):
 
     def _get_block(self, number: int) -> bytes:
         if number not in self._blocks:
-            first = number * BLOCK_BYTES
-            self._blocks[number] = self._fetch(first, min(first + BLOCK_BYTES, self._size) - 1)
+            first_byte = number * BLOCK_BYTES
+            self._blocks[number] = self._fetch(first_byte, min(first_byte + BLOCK_BYTES, self._size) - 1)
             while len(self._blocks) > KEPT_BLOCKS:
                 self._blocks.popitem(last=False)
         self._blocks.move_to_end(number)

@@ -38,6 +38,7 @@ def _open_unbuffered(path: Path | str) -> IO[bytes]:
 
 
 def _open_descriptor(path: Path | str) -> int:
+    """Open a regular file for reading and return its descriptor. Raise DataError for a link or another kind of file."""
     try:
         # Without O_NONBLOCK, opening a pipe would wait for a writer.
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -108,7 +109,7 @@ def replace_atomically(
         path: The file to create or replace. A missing directory is created.
         fsync: Whether to wait for the disk. Otherwise a power failure may leave a file of the right length with wrong
             contents, so readers must be able to detect that.
-        opener: Opens the temporary file at the given path.
+        opener: The function that opens the temporary file for writing, given its path.
 
     Raises:
         OSError: If the file cannot be written. The temporary file is removed in any case.
@@ -223,7 +224,8 @@ class RecycledFiles:
             except FileNotFoundError:
                 return None
 
-            # Until it is locked, another process may drop and reuse it. Then look for the name again.
+            # Before the lock is taken, another process may delete the file and reuse it for other contents. In that
+            # case ``path`` no longer names this file, so open the path again.
             fcntl.flock(file, fcntl.LOCK_SH)
             if _is_at(file, path):
                 return file
@@ -242,7 +244,7 @@ class RecycledFiles:
             return read_open(file, path, limit_bytes)
 
     def drop(self, path: Path | str) -> None:
-        """Delete a file, if it exists."""
+        """Delete a file, if it exists. A large file is only renamed to a spare file, which a later ``write`` reuses."""
         with contextlib.suppress(FileNotFoundError):
             if os.lstat(path).st_size < SMALLEST_REUSED_BYTES:
                 os.unlink(path)
@@ -251,13 +253,15 @@ class RecycledFiles:
 
     def _open_reused(self, temporary: Path) -> IO[bytes]:
         """Open a temporary file for writing. Reuse a deleted file that no process reads, or else create a new file."""
-        first = self._last_reused + 1  # ``drop`` fills the slots in turn, so this one is most likely to have a file
-        for number in range(first, first + SLOTS):
+        # A slot is a name for a deleted file. ``drop`` fills the slots in turn, so the slot after the one that was
+        # reused last is the most likely to have a file.
+        first_slot = self._last_reused + 1
+        for slot in range(first_slot, first_slot + SLOTS):
             try:
-                os.rename(self._slots[number % SLOTS], temporary)
+                os.rename(self._slots[slot % SLOTS], temporary)
             except FileNotFoundError:
                 continue
-            self._last_reused = number
+            self._last_reused = slot
 
             file = _open_unless_locked(temporary)
             if file is not None:
@@ -276,14 +280,15 @@ def _open_unless_locked(path: Path) -> IO[bytes] | None:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return None
-        stack.pop_all()
+        stack.pop_all()  # leave the file open for the caller
         return file
 
 
 def _write_quickly(path: str, pieces: list[bytes | memoryview]) -> bool:
-    """Try ``write_atomically`` without a flush, and without the objects that take longer than a small file's bytes.
+    """Try to write a small file atomically with plain system calls and without fsync. Return whether that worked.
 
-    Return whether that worked. If not, ``write_atomically`` cleans up, and reports the cause.
+    For a small file, creating ``Path`` and file objects takes longer than writing the bytes. After a failure, the
+    caller must use ``write_atomically``, which removes the temporary file and reports the cause.
     """
     directory, name = os.path.split(path)
     temporary = os.path.join(directory, _name_temporary(name))
@@ -304,17 +309,18 @@ def _write_together(descriptor: int, pieces: list[bytes | memoryview]) -> int:
     """Write ``pieces`` with few system calls, and return their size in bytes. The list is empty afterwards."""
     size_bytes = sum(map(len, pieces))
     while pieces:
-        written = os.writev(descriptor, pieces[:_PIECES_PER_WRITE])
+        written_bytes = os.writev(descriptor, pieces[:_PIECES_PER_WRITE])
 
         # The call may have written only a part, and have stopped in the middle of a piece.
-        while pieces and len(pieces[0]) <= written:
-            written -= len(pieces.pop(0))
-        if written:
-            pieces[0] = memoryview(pieces[0])[written:]
+        while pieces and len(pieces[0]) <= written_bytes:
+            written_bytes -= len(pieces.pop(0))
+        if written_bytes:
+            pieces[0] = memoryview(pieces[0])[written_bytes:]
     return size_bytes
 
 
 def _is_at(file: IO[bytes], path: Path | str) -> bool:
+    """Return whether ``path`` still names the open ``file``."""
     try:
         return os.path.samestat(os.fstat(file.fileno()), os.lstat(path))
     except FileNotFoundError:

@@ -38,13 +38,14 @@ class FileReadingKeys:
         return self._directory / f"{self._prefix}{number}.key"
 
     def _list_numbers(self) -> list[int]:
+        """Return the numbers of this chain's stored keys, highest first."""
         try:
             names = os.listdir(self._directory)  # this runs for each trainer, and ``glob`` takes ten times as long
         except FileNotFoundError:
             return []
 
-        own = [name for name in names if name.startswith(self._prefix) and name.endswith(".key")]
-        return sorted((int(name.removeprefix(self._prefix).removesuffix(".key")) for name in own), reverse=True)
+        key_files = [name for name in names if name.startswith(self._prefix) and name.endswith(".key")]
+        return sorted((int(name.removeprefix(self._prefix).removesuffix(".key")) for name in key_files), reverse=True)
 
     def create(self, number: int) -> bytes:
         """Return the public key with this number; create and store it if there is none.
@@ -80,10 +81,10 @@ class FileReadingKeys:
         Raises:
             OSError: If a file cannot be deleted.
         """
-        old = [number for number in self._list_numbers() if number < below]
-        for number in old:
+        old_numbers = [number for number in self._list_numbers() if number < below]
+        for number in old_numbers:
             self._path(number).unlink(missing_ok=True)
-        if old:
+        if old_numbers:
             sync_directory(self._directory)
 
 
@@ -123,7 +124,7 @@ class FileSecrets:
             os.close(descriptor)
 
     def flush(self) -> None:
-        """Flush all files that have grown since the last call."""
+        """Write all files to disk that have grown since the last call, and the directory entry of each new file."""
         for path in self._directory.glob(f"{self._prefix}*.secrets"):
             with open_regular(path) as file:
                 size_bytes = os.fstat(file.fileno()).st_size
@@ -165,7 +166,7 @@ def _open_private(temporary: Path) -> IO[bytes]:
 
 
 def _decode_owner(line: bytes) -> tuple[bytes, int] | None:
-    """Return the trainer and the base height of the update to which a line belongs."""
+    """Return the trainer and the base height of the update to which a line belongs, or None if it lacks a field."""
     try:
         _, trainer, base_height, _ = line.decode("ascii").split()
         return bytes.fromhex(trainer), int(base_height)
@@ -174,6 +175,7 @@ def _decode_owner(line: bytes) -> tuple[bytes, int] | None:
 
 
 def _decode_line(line: bytes) -> StoredSecret | None:
+    """Return the secret in a line, or None if the line is blank, incomplete or damaged."""
     try:
         update, trainer, base_height, secret = line.decode("ascii").split()
         stored = StoredSecret(bytes.fromhex(update), bytes.fromhex(trainer), int(base_height), bytes.fromhex(secret))

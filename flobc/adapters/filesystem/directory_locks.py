@@ -37,17 +37,17 @@ def lock_directory(root: Path) -> IO[str]:
 
 
 def find_holder(root: Path) -> int | None:
-    """Return the id of the process that uses the directory, or None. This does not lock the directory."""
+    """Return the id of the process that has locked the directory, or None if there is none. This keeps no lock."""
     try:
         with open_regular(root / "lock") as file:
-            process = int(file.read(_MAX_LOCK_BYTES) or 0)
-            os.kill(process, 0)
+            holder_pid = int(file.read(_MAX_LOCK_BYTES) or 0)
+            os.kill(holder_pid, 0)  # signal 0 only checks that the process exists
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return process
+    except BlockingIOError:  # the file is locked
+        return holder_pid
     except (OSError, ValueError, OverflowError):
         return None  # no lock file, or its process is gone
-    return None
+    return None  # the process exists, but does not hold the lock
 
 
 def validate_unused(root: Path) -> None:

@@ -12,7 +12,7 @@ from flobc.errors import DataError, UsageError
 from flobc.protocol.identity import SEED_BYTES, Identity
 
 _PREFIX = "flobc-ed25519-seed:"
-_LENGTH = len(_PREFIX) + 2 * SEED_BYTES
+_LINE_LENGTH = len(_PREFIX) + 2 * SEED_BYTES
 _OWNER_ONLY = 0o600
 
 
@@ -29,21 +29,21 @@ def create_key_file(path: Path) -> Identity:
 
 
 def ensure_unused_key(path: Path) -> None:
-    """Create a key file unless it exists. A new one gets a mark that says that it has signed nothing yet.
+    """Create a key file unless it exists. Beside a new key, a marker file says that the key has signed nothing yet.
 
     Raises:
-        DataError: If it cannot be written.
+        DataError: If the files cannot be written.
     """
     if path.exists():
         return
 
-    unfinished = path.with_name(f"{path.name}.new")
+    temporary_path = path.with_name(f"{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        unfinished.unlink(missing_ok=True)
-        key = create_key_file(unfinished).public_key
-        unfinished.replace(path)
-        _get_mark(path, key).touch(_OWNER_ONLY)
+        temporary_path.unlink(missing_ok=True)
+        public_key = create_key_file(temporary_path).public_key
+        temporary_path.replace(path)
+        _get_mark(path, public_key).touch(_OWNER_ONLY)
     except OSError as error:
         raise DataError(f"Cannot write the key file {path}: {error.strerror}; choose another place.") from error
 
@@ -59,7 +59,8 @@ def claim_unused(path: Path, key: bytes) -> bool:
 
 
 def _get_mark(path: Path, key: bytes) -> Path:
-    # It names the key, because another key may replace the file.
+    """Return the path of the marker file that says that the public ``key`` in the key file ``path`` is unused."""
+    # The marker is named after the key and not after the key file, because another key may replace that file.
     return path.with_name(f".{key.hex()[:16]}.unused")
 
 
@@ -109,7 +110,7 @@ def load_key_file(path: Path) -> Identity:
     """
     try:
         with path.open("rb") as file:
-            content = file.read(_LENGTH + 3)
+            content = file.read(_LINE_LENGTH + 3)  # a line break of up to 2 bytes, and 1 more to notice a longer file
     except FileNotFoundError as error:
         raise DataError(f"There is no key file {path}; make one with: flobc ops member keygen {path}") from error
     except OSError as error:
@@ -123,7 +124,7 @@ def load_key_file(path: Path) -> Identity:
     try:
         seed = bytes.fromhex(digits)
     except ValueError:
-        seed = b""
+        seed = b""  # fails the length check below
     if len(digits) != 2 * SEED_BYTES or len(seed) != SEED_BYTES:
         raise DataError(
             f"The key file {path} is damaged: expected {2 * SEED_BYTES} hex digits, found something else "

@@ -29,7 +29,7 @@ class FileLocalStates:
     """Implements the port ``LocalStateStore`` in a directory. Every method raises DataError if the disk fails.
 
     Args:
-        directory: Gets a folder for each trainer, and one for the evaluations.
+        directory: The directory that gets a folder for each trainer, and one for the evaluations.
         fsync: Whether writes wait for the disk. Otherwise a power failure may damage the newest files.
     """
 
@@ -41,23 +41,26 @@ class FileLocalStates:
         """Return the state that the last earlier training left, or no bytes."""
         folder = self._directory / f"trainer-{trainer}"
         try:
-            earlier = _list_earlier(folder, number, k)
-            return earlier[-1].path.read_bytes() if earlier else b""
+            earlier_states = _list_earlier(folder, number, k)
+            return earlier_states[-1].path.read_bytes() if earlier_states else b""
         except OSError as error:
             raise DataError(f"Cannot read a trainer's state in {folder} ({error}); check the disk.") from error
 
     def write(self, trainer: int, number: int, k: int, state: bytes) -> None:
-        """Store a training's state, and delete the states that are no longer needed."""
+        """Store the state that a trainer's ``k``-th training of round ``number`` left, and delete outdated states.
+
+        An empty state is stored only if there is an earlier state, which it must replace.
+        """
         folder = self._directory / f"trainer-{trainer}"
         try:
-            earlier = _list_earlier(folder, number, k)
-            if not (state or earlier):
+            earlier_states = _list_earlier(folder, number, k)
+            if not (state or earlier_states):
                 return
             self._write(folder / f"round-{number}-{k}.state", state)
 
             # A repeated round starts from the last state of the round before, so that one stays.
-            of_earlier_rounds = [stored.path for stored in earlier if stored.number < number]
-            for path in of_earlier_rounds[:-1]:
+            earlier_round_paths = [state_file.path for state_file in earlier_states if state_file.number < number]
+            for path in earlier_round_paths[:-1]:
                 path.unlink(missing_ok=True)
         except OSError as error:
             raise DataError(f"Cannot store a trainer's state in {folder} ({error}); free disk space.") from error
@@ -86,13 +89,13 @@ class FileLocalStates:
 
 
 def _list_earlier(folder: Path, number: int, k: int) -> list[_StateFile]:
-    """Return the states of the trainings before this one, oldest first."""
-    earlier = []
+    """Return the state files of the trainings before the ``k``-th training of round ``number``, oldest first."""
+    earlier_states = []
     for path in folder.glob("*.state"):
         match = _NAME.fullmatch(path.name)
         if match is None:
             continue
-        stored = _StateFile(int(match[1]), int(match[2]), path)
-        if (stored.number, stored.k) < (number, k):
-            earlier.append(stored)
-    return sorted(earlier)
+        state_file = _StateFile(int(match[1]), int(match[2]), path)
+        if (state_file.number, state_file.k) < (number, k):
+            earlier_states.append(state_file)
+    return sorted(earlier_states)

@@ -59,8 +59,8 @@ class LogReader:
             head = self._file.read(min(_HEADER_BYTES, self._size_bytes - offset))
             length = int.from_bytes(head[:4], "big")
             # A malicious log may claim a record of 4 GiB, so read nothing that is longer than any tail.
-            wanted = 0 if length > _MAX_TAIL_BYTES else min(length, self._size_bytes - offset - len(head))
-            record = self._file.read(wanted)
+            readable_bytes = 0 if length > _MAX_TAIL_BYTES else min(length, self._size_bytes - offset - len(head))
+            record = self._file.read(readable_bytes)
 
             if not _is_whole(head, record):
                 self._validate_tail(head + record, offset)
@@ -68,13 +68,16 @@ class LogReader:
             yield record
             offset += _HEADER_BYTES + length
 
-    def _validate_tail(self, begun: bytes, offset: int) -> None:
-        """Check that all from ``offset`` on is one interrupted write, of which ``begun`` has been read."""
-        size = self._size_bytes - offset
-        if size > _MAX_TAIL_BYTES:
-            raise self._build_damage_error(offset, f"{size} bytes follow, more than an interrupted write leaves")
+    def _validate_tail(self, bytes_read: bytes, offset: int) -> None:
+        """Check that the rest of the file is a single interrupted write, and set ``torn_bytes`` to its length.
 
-        tail = begun + self._file.read(size - len(begun))
+        The rest begins at ``offset``. ``bytes_read`` holds those of its bytes that have already been read.
+        """
+        tail_bytes = self._size_bytes - offset
+        if tail_bytes > _MAX_TAIL_BYTES:
+            raise self._build_damage_error(offset, f"{tail_bytes} bytes follow, more than an interrupted write leaves")
+
+        tail = bytes_read + self._file.read(tail_bytes - len(bytes_read))
         if _has_whole_record(tail):
             raise self._build_damage_error(offset, "complete records follow")
         self.torn_bytes = len(tail)
@@ -99,10 +102,10 @@ def _is_whole(head: bytes, record: bytes) -> bool:
 
 
 def _has_whole_record(tail: bytes) -> bool:
-    """Return whether the tail contains a complete record anywhere, or the search would take too long.
+    """Return whether the bytes at the end of a log contain a complete record. Also True if the search takes too long.
 
-    If so, the tail must not be cut off, because that could lose records. The search tries every offset, because the
-    length of a record may be damaged too.
+    Such a tail must not be cut off, because that could lose records. The search tries every offset, because the length
+    field of the tail's first record may be damaged too.
     """
     hashed_bytes = 0
     for start in range(1, len(tail) - _HEADER_BYTES):
@@ -119,13 +122,13 @@ def _has_whole_record(tail: bytes) -> bool:
 
 def _write_whole(file: FileIO, frame: bytes) -> None:
     """Write a complete frame or nothing, also on a full disk. A partial one would make later records unreadable."""
-    start = os.fstat(file.fileno()).st_size
-    left = memoryview(frame)
+    previous_size = os.fstat(file.fileno()).st_size
+    unwritten_bytes = memoryview(frame)
     try:
-        while left:
-            left = left[file.write(left) :]
+        while unwritten_bytes:
+            unwritten_bytes = unwritten_bytes[file.write(unwritten_bytes) :]
     except OSError:
-        file.truncate(start)
+        file.truncate(previous_size)
         raise
 
 
@@ -188,8 +191,8 @@ class FileLastHeader:
     def save(self, header: UpdateHeader) -> None:
         """Store ``header`` durably, unless a newer one is stored."""
         with self._lock:
-            stored = self.load()
-            if stored is None or (stored.base_height, stored.k) < (header.base_height, header.k):
+            stored_header = self.load()
+            if stored_header is None or (stored_header.base_height, stored_header.k) < (header.base_height, header.k):
                 write_atomically(self._path, [encode_record(header)])
 
     def load(self) -> UpdateHeader | None:

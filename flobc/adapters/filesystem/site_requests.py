@@ -21,9 +21,10 @@ _RUNNING = "running"
 
 @contextmanager
 def mark_running(root: Path) -> Iterator[None]:
-    """Context manager: hold the lock that ``has_ended`` tests, which even a killed site releases.
+    """Context manager: lock the file ``public/running``, so that ``has_ended`` reports the site as running.
 
-    The file is a new one, so a command that tests the old one cannot keep the site from starting.
+    The system releases the lock even if the site is killed. A new file is locked and then renamed over the old one. So
+    a command that is just testing the old file's lock cannot keep the site from starting.
 
     Raises:
         OSError: If the file cannot be created or locked.
@@ -48,7 +49,8 @@ class SiteFiles:
     def read_all(self, queue: Queue) -> Mapping[str, bytes]:
         """Return a queue's requests by name.
 
-        An unreadable request has no bytes. Hidden files are still being written.
+        A request that cannot be read is returned as empty bytes. Hidden files are skipped, because they are still being
+        written.
         """
         requests = {}
         for path in sorted((self._root / REQUESTS / queue).glob("[!.]*")):
@@ -67,7 +69,7 @@ class SiteFiles:
         path = self._root / REQUESTS / queue / name
         try:
             return path.owner()
-        except KeyError:  # as in a container
+        except KeyError:  # the user id has no name, as is common in a container
             return f"user {path.stat().st_uid}"
         except FileNotFoundError:
             return None
@@ -79,7 +81,7 @@ class SiteFiles:
     def remove(self, queue: Queue, name: str) -> None:
         """Delete a request's file."""
         path = self._root / REQUESTS / queue / name
-        with _using(path, "remove"):
+        with _translating_errors(path, "remove"):
             path.unlink(missing_ok=True)
 
     retract = remove
@@ -87,13 +89,13 @@ class SiteFiles:
     def submit(self, queue: Queue, name: str, request: bytes) -> None:
         """Write a request into its queue's folder."""
         path = self._root / REQUESTS / queue / name
-        with _using(path, "write"):
+        with _translating_errors(path, "write"):
             write_atomically(path, [request])
 
     def read(self, name: str) -> bytes | None:
         """Return a file that the site has published, or None."""
         path = self._root / PUBLIC / name
-        with _using(path, "read"):
+        with _translating_errors(path, "read"):
             return path.read_bytes() if path.exists() else None
 
     def has_ended(self) -> bool:
@@ -108,12 +110,12 @@ class SiteFiles:
     def copy(self, name: str, out: Path) -> None:
         """Copy what the site has published under this name to ``out``."""
         path = self._root / PUBLIC / name
-        with _using(path, "copy"):
+        with _translating_errors(path, "copy"):
             shutil.copyfile(path, out)
 
 
 @contextmanager
-def _using(path: Path, verb: str) -> Iterator[None]:
+def _translating_errors(path: Path, verb: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -64,11 +64,11 @@ def decode_payload(data: bytes, update: bytes, name: object) -> Payload:
     Raises:
         DataError: If the file is damaged.
     """
-    start = 4 + int.from_bytes(data[:4], "big")
+    chunks_start = 4 + int.from_bytes(data[:4], "big")  # the file begins with the header's length, in 4 bytes
     is_large = len(data) >= _LARGE_BYTES  # for a small file, computing the update's id would take too long
-    header = _decode_header(data[4:start], name, update if is_large else None)
+    header = _decode_header(data[4:chunks_start], name, update if is_large else None)
 
-    places = _find_chunks(lambda offset: data[offset : offset + 4], start, len(data), header, name)
+    places = _find_chunks(lambda offset: data[offset : offset + 4], chunks_start, len(data), header, name)
     return Payload(header, tuple(data[offset : offset + length] for length, offset in places))
 
 
@@ -89,11 +89,22 @@ def _decode_header(data: bytes, name: object, update: bytes | None = None) -> Up
 def _find_chunks(
     read_length: Callable[[int], bytes], start: int, end: int, header: UpdateHeader, name: object
 ) -> list[tuple[int, int]]:
-    """Return length and offset of each chunk between ``start`` and ``end``, or raise DataError."""
+    """Return the length and the offset of each chunk in a payload's file. Each chunk follows its 4-byte length.
+
+    Args:
+        read_length: The function that returns the 4 bytes at an offset of the file.
+        start: The offset of the first chunk's length.
+        end: The size of the file.
+        header: The update's header, which gives the number of chunks and their total size.
+        name: What messages call the file.
+
+    Raises:
+        DataError: If the chunks do not fit the file's size.
+    """
     # Check the length first. A malicious file of zeros would otherwise fill the memory with millions of empty chunks.
-    expected = start + 4 * header.num_chunks + header.size_bytes
-    if end != expected:
-        raise DataError(f"The payload file {name} has {end} bytes instead of {expected}; fetch it again.")
+    expected_bytes = start + 4 * header.num_chunks + header.size_bytes
+    if end != expected_bytes:
+        raise DataError(f"The payload file {name} has {end} bytes instead of {expected_bytes}; fetch it again.")
 
     places: list[tuple[int, int]] = []
     while start < end:
@@ -212,10 +223,15 @@ class FilePayloads:
 
             header = _read_header(file, path, update)
             chunks = StoredChunks(file, header, path)
-            return Payload(header, tuple(chunks[:]) if size_bytes < _LARGE_BYTES else chunks)
+            if size_bytes < _LARGE_BYTES:
+                return Payload(header, tuple(chunks[:]))  # reads all chunks now
+            return Payload(header, chunks)  # each chunk is read when it is needed
 
     def list_headers(self) -> list[UpdateHeader]:
-        """Return the headers of all stored payloads. Updates with the oldest base come first."""
+        """Return the headers of all stored payloads. Updates with the oldest base come first.
+
+        Without ``fsync``, a file with a damaged header is deleted. With it, such a file raises DataError.
+        """
         headers = []
         for path in self._directory.glob("*.payload"):
             try:

@@ -94,50 +94,54 @@ def require_block_layout(data: bytes) -> None:
     _skip_header(cursor)
     cursor.skip(cursor.read_length() * SEAL_BYTES)  # the certificate
 
-    decisions = cursor.read_length()
-    cursor.skip(decisions * DECISION_BYTES)
-    mismatch = f"the block's {decisions} decisions differ in number from its update headers or votes"
+    num_decisions = cursor.read_length()
+    cursor.skip(num_decisions * DECISION_BYTES)
+    mismatch = f"the block's {num_decisions} decisions differ in number from its update headers or votes"
 
-    if cursor.read_length() != decisions:
+    # The update headers: one for each decision.
+    if cursor.read_length() != num_decisions:
         raise DataError(mismatch)
-    for _ in range(decisions):
+    for _ in range(num_decisions):
         _skip_update_header(cursor)
 
-    num_decisions = int.from_bytes(data[NUM_DECISIONS_AT : NUM_DECISIONS_AT + 4], "big")
-    if cursor.read_length() != decisions or decisions not in (0, num_decisions):  # a body may be empty
+    # The votes: one list for each decision. The header states the number of decisions too, but a body may be empty.
+    decisions_in_header = int.from_bytes(data[NUM_DECISIONS_AT : NUM_DECISIONS_AT + 4], "big")
+    if cursor.read_length() != num_decisions or num_decisions not in (0, decisions_in_header):
         raise DataError(mismatch)
-    for _ in range(decisions):
+    for _ in range(num_decisions):
         cursor.skip(cursor.read_length() * VOTE_BYTES)
 
-    evidence = cursor.read_length()
-    if evidence * EVIDENCE_BYTES > cursor.left_bytes:
+    num_evidence = cursor.read_length()
+    if num_evidence * EVIDENCE_BYTES > cursor.left_bytes:
         raise DataError("the block claims more evidence than fits into its size")
-    for _ in range(2 * evidence):
+    for _ in range(2 * num_evidence):  # each piece of evidence has two records
         cursor.skip(cursor.read_length())
 
-    _require_passes(cursor, decisions)
+    _require_passes(cursor, num_decisions)
 
 
 def _skip_header(cursor: _Cursor) -> None:
+    """Advance the cursor past an encoded ``Header``. The steps follow the order of its fields."""
     cursor.skip(HEADER_BYTES)
-    cursor.skip_optional(8)
-    cursor.skip_optional(8)
+    cursor.skip_optional(8)  # the loss
+    cursor.skip_optional(8)  # the metric
     cursor.skip(1 + 2 * DIGEST_BYTES)  # the backstop, the root of the passes, and the summary
     cursor.skip(cursor.read_length())  # the rule's name
 
     cursor.skip(8)  # the optimiser's steps
-    cursor.skip(cursor.read_length() * DIGEST_BYTES)
+    cursor.skip(cursor.read_length() * DIGEST_BYTES)  # its moments
     cursor.skip_optional(DIGEST_BYTES)  # the residual
     cursor.skip_optional(DIGEST_BYTES)  # the step
     cursor.skip(cursor.read_length() * DIGEST_BYTES)  # the state of a plug-in
-    cursor.skip_optional(DIGEST_BYTES)  # what opened a masked sum
+    cursor.skip_optional(DIGEST_BYTES)  # the unmasking of a masked sum
 
     cursor.skip(cursor.read_length() * DIGEST_BYTES)  # the validators
-    cursor.skip(8)
+    cursor.skip(8)  # the height of the last reconfiguration
     cursor.skip_configuration()
 
 
 def _skip_update_header(cursor: _Cursor) -> None:
+    """Advance the cursor past an encoded ``UpdateHeader``. The steps follow the order of its fields."""
     cursor.skip(CODEC_AT)
     cursor.skip(cursor.read_length())  # the codec's name
     cursor.skip(AFTER_CODEC_BYTES)
@@ -148,24 +152,24 @@ def _skip_update_header(cursor: _Cursor) -> None:
     cursor.skip(SIGNATURE_BYTES)
 
 
-def _require_passes(cursor: _Cursor, decisions: int) -> None:
+def _require_passes(cursor: _Cursor, num_decisions: int) -> None:
     """Check that a block has few scoring passes, and that none of their lists is longer than its decisions."""
 
     def skip_list() -> None:
         length = cursor.read_length()
-        if length > decisions:
-            raise DataError(f"a scoring pass lists {length} values for the block's {decisions} decisions")
+        if length > num_decisions:
+            raise DataError(f"a scoring pass lists {length} values for the block's {num_decisions} decisions")
         cursor.skip(length * 4)
 
-    passes = cursor.read_length()
-    if passes > MAX_PASSES:
-        raise DataError(f"the block claims {passes} scoring passes, but a round has at most {MAX_PASSES}")
+    num_passes = cursor.read_length()
+    if num_passes > MAX_PASSES:
+        raise DataError(f"the block claims {num_passes} scoring passes, but a round has at most {MAX_PASSES}")
 
-    for _ in range(passes):
-        cursor.skip(1)
+    for _ in range(num_passes):
+        cursor.skip(1)  # the backstop
         skip_list()  # the weights
-        for _ in range(cursor.read_length()):
-            cursor.skip(DIGEST_BYTES + 2 * 4)
+        for _ in range(cursor.read_length()):  # one measurement for each validator
+            cursor.skip(DIGEST_BYTES + 2 * 4)  # the validator's key, and the fields ``parent`` and ``model``
             skip_list()  # the scores
             skip_list()  # the novelties
             cursor.skip(4 + 8)  # the loss of a constant answer, and the metric
@@ -228,8 +232,8 @@ class BlobClient:
         """Return the model with this digest, already checked, as a vector of shape (D,), or None."""
 
         def request(stub: BlobsStub, first: int) -> Any:
-            asked = blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first, credential=self._sign(digest))
-            return stub.GetModel(asked, timeout=self._stream_s)
+            message = blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first, credential=self._sign(digest))
+            return stub.GetModel(message, timeout=self._stream_s)
 
         return download_model(self._servers, digest, request)
 
@@ -244,8 +248,8 @@ class BlobClient:
         download = PayloadDownload(update)
 
         def request(stub: BlobsStub, first: int) -> Any:
-            asked = blobs_pb2.GetPayloadRequest(update=update, first_chunk=first)
-            return stub.GetPayload(asked, timeout=self._stream_s)
+            message = blobs_pb2.GetPayloadRequest(update=update, first_chunk=first)
+            return stub.GetPayload(message, timeout=self._stream_s)
 
         def attempt(stub: BlobsStub) -> Payload:
             return download.run(partial(request, stub))

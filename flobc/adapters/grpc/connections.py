@@ -73,7 +73,8 @@ class TlsFiles:
                 if contents == self._contents:
                     self._refusal = ""
                     return False
-                ssl.create_default_context().load_cert_chain(self._tls.certificate, self._tls.key, "")
+                # Only to check that the new certificate and key belong together.
+                ssl.create_default_context().load_cert_chain(self._tls.certificate, self._tls.key, password="")
             except (UsageError, OSError) as error:
                 if str(error) != self._refusal:  # warn once, although each request tries again
                     logger.warning("The renewed certificate %s is not usable yet: %s", self._tls.certificate, error)
@@ -144,7 +145,7 @@ class Failures:
     def __init__(self, what: str) -> None:
         self._what = what
         self._unreachable: list[str] = []
-        self._wrong: DataError | None = None
+        self._wrong_answer: DataError | None = None
         self.any_not_found = False
 
     @property
@@ -152,27 +153,27 @@ class Failures:
         """Whether some server was unreachable and may answer later."""
         return bool(self._unreachable)
 
-    def note(self, address: str, error: grpc.RpcError | DataError) -> None:
-        """Record why a server gave no answer."""
+    def record(self, address: str, error: grpc.RpcError | DataError) -> None:
+        """Record why a server gave no valid answer: it answered wrongly, lacks the item, or was unreachable."""
         if isinstance(error, DataError):
-            self._wrong = DataError(f"The answer of {address} for {self._what} is wrong: {error}")
+            self._wrong_answer = DataError(f"The answer of {address} for {self._what} is wrong: {error}")
         elif error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            self._wrong = DataError(f"{address} answers, but does not serve {self._what}; check the address.")
+            self._wrong_answer = DataError(f"{address} answers, but does not serve {self._what}; check the address.")
         elif error.code() is grpc.StatusCode.NOT_FOUND:
             self.any_not_found = True
         elif error.code() is grpc.StatusCode.DATA_LOSS:
-            self._wrong = DataError(f"{address} has only a damaged copy of {self._what}: {error.details()}")
+            self._wrong_answer = DataError(f"{address} has only a damaged copy of {self._what}: {error.details()}")
         else:
             self._unreachable.append(f"{address} ({_describe_failure(error)})")
 
-    def note_end(self, address: str) -> None:
+    def record_end(self, address: str) -> None:
         """Record that a server ended a stream that should never end."""
         self._unreachable.append(f"{address} (ended the stream)")
 
     def build_error(self) -> FlobcError:
         """Return a DataError if an answer was wrong, or a TransientError if no server was reachable."""
-        if self._wrong is not None:
-            return self._wrong
+        if self._wrong_answer is not None:
+            return self._wrong_answer
         addresses = ", ".join(self._unreachable)
         return TransientError(
             f"Cannot get {self._what}: no server reachable at {addresses}; is one running there?", 1.0
@@ -216,7 +217,7 @@ class Retry:
         self._until_s: float | None = None
 
     def pause(self) -> bool:
-        """Wait before the next attempt. Return False if the time for further attempts is over."""
+        """Wait before the next attempt. Return False if the time for attempts is over, or the client is closed."""
         now_s = time.monotonic()
         if self._until_s is None:
             self._until_s = now_s + self._patience_s
@@ -265,9 +266,9 @@ class Connections(Generic[S]):
         self._opening = threading.Lock()
         self._closed = threading.Event()
         self._channels: list[Any] = []
-        self._replaced: list[Any] = []
+        self._previous_channels: list[Any] = []
         self._open_channels()
-        self._first = 0
+        self._first_index = 0
 
     @property
     def closed(self) -> bool:
@@ -278,20 +279,25 @@ class Connections(Generic[S]):
         """End all running calls and close the connections."""
         with self._opening:
             self._closed.set()
-            for channel in self._channels + self._replaced:
+            for channel in self._channels + self._previous_channels:
                 channel.close()
 
     def _open_channels(self) -> None:
-        """Open new channels. Running calls keep the old channels, until the next call of this method closes these."""
+        """Open a new channel to each address.
+
+        The previous channels stay open for the calls that are running on them. The next call of this method closes
+        them.
+        """
         with self._opening:
             if self.closed:
                 return
 
-            for channel in self._replaced:
+            for channel in self._previous_channels:
                 channel.close()
-            self._replaced = self._channels
+            self._previous_channels = self._channels
 
             addresses = self._addresses
+            # Giving up on a stream that is slow to start makes sense only if there is another server to ask.
             deadlines = [StartDeadline(self.timeouts.call_s)] if len(addresses) > 1 else []
             self._channels = [_open_channel(address, self._files, *deadlines) for address in addresses]
             self._stubs = [
@@ -299,7 +305,10 @@ class Connections(Generic[S]):
             ]
 
     def in_turn(self) -> Iterator[tuple[str, S]]:
-        """Yield each address with its stub, starting with the one that answered last."""
+        """Yield each address with its stub, starting with the server that answered last.
+
+        If the addresses or the TLS files have changed, new channels are opened first.
+        """
         addresses = tuple(self._list_addresses()) or self._addresses
         is_renewed = self._files is not None and self._files.renew()
         if is_renewed or addresses != self._addresses:
@@ -307,19 +316,19 @@ class Connections(Generic[S]):
             self._open_channels()
 
         stubs = self._stubs
-        first = self._first
+        first_index = self._first_index
         for index in range(len(stubs)):
             if self.closed:
                 return
-            yield stubs[(first + index) % len(stubs)]
+            yield stubs[(first_index + index) % len(stubs)]
 
     def prefer(self, address: str) -> None:
         """Ask this server first from now on."""
-        self._first = next((index for index, (name, _) in enumerate(self._stubs) if name == address), 0)
+        self._first_index = next((index for index, (name, _) in enumerate(self._stubs) if name == address), 0)
 
     def distrust(self) -> None:
         """Ask the current first server last from now on."""
-        self._first = (self._first + 1) % len(self._stubs)
+        self._first_index = (self._first_index + 1) % len(self._stubs)
 
     def start_retry(self) -> Retry:
         """Return a new backoff."""
@@ -330,8 +339,8 @@ class Connections(Generic[S]):
 
         Args:
             what: The requested item, for messages.
-            attempt: Asks one server. The next one is asked if this one is unreachable, or if this raises DataError.
-            progress: Returns how much has been downloaded. As long as this grows, the backoff starts again.
+            attempt: The function that asks one server. If it raises a gRPC error or DataError, the next one is asked.
+            progress: A function that returns how much has been downloaded. While this grows, the retries continue.
 
         Returns:
             The answer, or None if no server gives a valid one and at least one says that it does not have the item.
@@ -343,12 +352,12 @@ class Connections(Generic[S]):
         retry = self.start_retry()
         while not self.closed:
             failures = Failures(what)
-            before = progress()
+            progress_before = progress()
             for address, stub in self.in_turn():
                 try:
                     answer = attempt(stub)
                 except (grpc.RpcError, DataError) as error:
-                    failures.note(address, error)
+                    failures.record(address, error)
                     if isinstance(error, DataError):  # the caller never learns of this if another server answers
                         logger.warning("The answer of %s for %s is wrong: %s", address, what, error)
                 else:
@@ -360,7 +369,7 @@ class Connections(Generic[S]):
             if failures.any_not_found:
                 return None
 
-            if progress() > before:
+            if progress() > progress_before:
                 retry.reset()
             if not failures.any_unreachable or not retry.pause():
                 raise failures.build_error()
@@ -369,6 +378,7 @@ class Connections(Generic[S]):
 
 
 def _open_channel(address: str, files: TlsFiles | None, *interceptors: Any) -> Any:
+    """Return a channel that passes traces on. It uses mutual TLS with ``files``, and no TLS if ``files`` is None."""
     if files is None:
         channel = grpc.insecure_channel(address, options=CLIENT_OPTIONS)
     else:

@@ -42,6 +42,8 @@ class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
         return handler._replace(**{kind: self._observe(name, trace, getattr(handler, kind))})
 
     def _observe(self, name: str, trace: str, answer: Answer) -> Answer:
+        """Return the handler ``answer``, wrapped to record the call's metrics, and a span if the call has a trace."""
+
         async def observed(request: Any, context: grpc.aio.ServicerContext) -> Any:
             start_s = time.monotonic()
             self._meter.add("flobc_grpc_requests_open", method=name)

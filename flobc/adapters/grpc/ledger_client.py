@@ -121,9 +121,9 @@ class LedgerClient:
                     if isinstance(error, grpc.RpcError) and error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                         # no new block during the whole stream, which is not a failure
                         retry.reset()
-                    failures.note(address, error)
+                    failures.record(address, error)
                 else:
-                    failures.note_end(address)
+                    failures.record_end(address)
 
             if self._servers.closed:
                 return
@@ -149,7 +149,10 @@ class LedgerClient:
         return self._servers.ask(f"state {digest.hex()[:12]}", attempt)
 
     def get_state_proof(self, digest: bytes, keys: Sequence[bytes]) -> StateProof | None:
-        """Return what the state with this digest has about ``keys``, or None. The caller must check it (CHAIN-47)."""
+        """Return the entries for ``keys`` in the state with this digest, with their proof; None if no server has it.
+
+        The caller must check the proof (CHAIN-47).
+        """
         request = ledger_pb2.GetStateProofRequest(digest=digest, keys=keys)
 
         def attempt(stub: LedgerStub) -> StateProof:
@@ -208,7 +211,9 @@ class LedgerClient:
 
         def attempt(stub: LedgerStub) -> bytes:
             data = download_object(partial(stub.GetGenesis, request), self._stream_s)
-            if not has_other_version(data):  # that is not a wrong answer, and the other replicas would give the same
+            # Malformed bytes raise DataError, so that the next replica is asked. A genesis of another protocol version
+            # is no wrong answer, because all replicas would send it; ``decode_genesis`` reports it below.
+            if not has_other_version(data):
                 decode_answer(Genesis, data)
             return data
 

@@ -98,7 +98,7 @@ class LedgerServicer:
     ) -> ledger_pb2.GetHeadResponse:
         """Answer with the newest header and certificate."""
         height = await self._certified.read_head()
-        block = require_found(await self._certified.get(height) if height else None, "any block but the genesis")
+        block = require_found(await self._certified.get(height) if height > 0 else None, "any block but the genesis")
         return ledger_pb2.GetHeadResponse(block=block)
 
     @answering
@@ -116,12 +116,12 @@ class LedgerServicer:
         if request.limit > MAX_PAGE:
             raise UsageError(f"A page has at most {MAX_PAGE} blocks, not {request.limit}; ask for several pages.")
 
-        head = await self._certified.read_head()
-        stop = min(head + 1, height + (request.limit or DEFAULT_PAGE))
+        head_height = await self._certified.read_head()
+        stop_height = min(head_height + 1, height + (request.limit or DEFAULT_PAGE))
 
         page = []
         size_bytes = 0
-        while height < stop and size_bytes < MAX_PAGE_BYTES:
+        while height < stop_height and size_bytes < MAX_PAGE_BYTES:
             block = await self._certified.get(height)
             if block is None:
                 await self._refuse_gap(context, height)
@@ -129,7 +129,8 @@ class LedgerServicer:
             size_bytes += len(block)
             height += 1
 
-        return ledger_pb2.ListBlocksResponse(blocks=page, next_height=height if height <= head else 0)
+        next_height = height if height <= head_height else 0  # 0 tells the client that this is the last page
+        return ledger_pb2.ListBlocksResponse(blocks=page, next_height=next_height)
 
     @answering
     async def Follow(self, request: ledger_pb2.FollowRequest, context: grpc.aio.ServicerContext) -> None:
@@ -157,9 +158,10 @@ class LedgerServicer:
             case _:
                 raise UsageError("The request names no model; send its digest or a height.")
 
-        newest = await self._read_header(await self._certified.read_head())
-        limit = contextlib.nullcontext() if digest == newest.model else self._older_models
-        async with limit:
+        # An older model must be computed and stays in memory while it is sent, so only a few are served at once.
+        newest_header = await self._read_header(await self._certified.read_head())
+        concurrency_limit = contextlib.nullcontext() if digest == newest_header.model else self._older_models
+        async with concurrency_limit:
             model = require_found(await self._models.get(digest), f"model {digest.hex()[:12]}")
             chunk_size = self._genesis.model.chunk_size
             contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=chunk_size)

@@ -41,7 +41,7 @@ class PieceDownload(ABC, Generic[T]):
     @property
     def progress(self) -> int:
         """How many pieces have arrived."""
-        return self._next
+        return self._next_piece
 
     def run(self, call: Call) -> T:
         """Download the missing pieces and return the whole. If ``call`` fails, the received pieces are kept.
@@ -50,12 +50,12 @@ class PieceDownload(ABC, Generic[T]):
             DataError: If the server's answer is wrong.
             grpc.RpcError: If the stream fails.
         """
-        resumed = self._next > 0
+        is_resumed = self._next_piece > 0
         try:
             return self._run(call)
         except DataError:
             self._reset()
-            if not resumed:
+            if not is_resumed:
                 raise
             # the wrong pieces may be those of an earlier server, so start again with this one alone
             return self._run(call)
@@ -71,22 +71,23 @@ class PieceDownload(ABC, Generic[T]):
     def _reset(self) -> None:
         self._contents: Any = None
         self._data = memoryview(b"")
-        self._next = 0
+        self._next_piece = 0
 
     def _run(self, call: Call) -> T:
+        """Request the missing pieces once, and return the checked value. A stream first announces its contents."""
         if not self._is_complete():
-            for response in call(self._next):
+            for response in call(self._next_piece):
                 if response.WhichOneof("part") == "contents":
                     self._begin(response.contents)
                 else:
                     self._add_piece(response.piece)
 
         if not self._is_complete():
-            raise DataError(f"the stream ends after piece {self._next}")
+            raise DataError(f"the stream ends after piece {self._next_piece}")
         return self._check(self._contents, self._data)
 
     def _is_complete(self) -> bool:
-        return self._contents is not None and self._next >= count_pieces(len(self._data))
+        return self._contents is not None and self._next_piece >= count_pieces(len(self._data))
 
     def _begin(self, contents: Any) -> None:
         if self._contents is None:
@@ -96,21 +97,22 @@ class PieceDownload(ABC, Generic[T]):
             raise DataError("the contents changed between two calls")
 
     def _add_piece(self, piece: bytes) -> None:
-        room = self._data[self._next * PIECE_BYTES : (self._next + 1) * PIECE_BYTES]
+        room = self._data[self._next_piece * PIECE_BYTES : (self._next_piece + 1) * PIECE_BYTES]
         if len(piece) != len(room) or not piece:
-            raise DataError(f"piece {self._next} has {len(piece)} bytes instead of {len(room)}")
+            raise DataError(f"piece {self._next_piece} has {len(piece)} bytes instead of {len(room)}")
         room[:] = piece
-        self._next += 1
+        self._next_piece += 1
 
 
 class ModelDownload(PieceDownload["Vector"]):
     """A partly downloaded model, a vector of shape (D,)."""
 
     def _read_size(self, contents: pieces_pb2.ModelContents) -> int:
-        chunks = -(-contents.size // contents.chunk_size) if contents.chunk_size else 0
-        if contents.digest != self._digest or not 1 <= chunks <= MAX_CHUNKS or 4 * contents.size > MAX_MODEL_BYTES:
-            raise DataError(f"a model of {contents.size} coordinates in {chunks} chunks is not the requested one")
-        return 4 * contents.size
+        num_chunks = -(-contents.size // contents.chunk_size) if contents.chunk_size else 0  # rounded up
+        size_bytes = 4 * contents.size  # in float32
+        if contents.digest != self._digest or not 1 <= num_chunks <= MAX_CHUNKS or size_bytes > MAX_MODEL_BYTES:
+            raise DataError(f"a model of {contents.size} coordinates in {num_chunks} chunks is not the requested one")
+        return size_bytes
 
     def _check(self, contents: pieces_pb2.ModelContents, data: memoryview) -> Vector:
         model = np.frombuffer(data, "<f4").astype(np.float32, copy=False)
@@ -159,17 +161,19 @@ class PayloadDownload:
             DataError: If the server's answer is wrong.
             grpc.RpcError: If the stream fails.
         """
-        resumed = bool(self._chunks)
+        is_resumed = bool(self._chunks)
         try:
             return self._run(call)
         except DataError:
             self._chunks = []
             self._size_bytes = 0
-            if not resumed:
+            if not is_resumed:
                 raise
+            # The wrong chunks may be those of an earlier server, so download all chunks from this one.
             return self._run(call)
 
     def _run(self, call: Call) -> Payload:
+        """Request the missing chunks once, and return the payload after checking it against its signed header."""
         if self._header is None or len(self._chunks) < self._header.num_chunks:
             for response in call(len(self._chunks)):
                 if response.WhichOneof("part") == "header":
@@ -202,13 +206,14 @@ class PayloadDownload:
 
 
 def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_bytes: int = MAX_OBJECT_BYTES) -> bytes:
-    """Return an object that cannot be continued in the middle.
+    """Download an object whose stream cannot be resumed in the middle, such as a block or a state.
 
     A stream that reaches its deadline starts again with twice the time, as long as one of the last two attempts got
-    further than all before. Two count, because the rest of an ended stream may still fill the link.
+    further than all earlier ones. A single attempt without progress is tolerated, because data of the previous stream
+    may still have occupied the link.
 
     Args:
-        start: Opens the stream. It takes the keyword ``timeout``.
+        start: The function that opens the stream. It takes the keyword ``timeout``.
         timeout_s: The deadline of the first attempt.
         max_bytes: The largest size that the server may announce.
 
@@ -216,20 +221,20 @@ def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_b
         DataError: If the object is too large, or not of the announced size.
         grpc.RpcError: If the stream fails, or makes no progress.
     """
-    pieces: list[int] = []  # how many full pieces each attempt received
+    pieces_per_attempt: list[int] = []  # how many full pieces each attempt received
 
     def count(responses: Iterable[Any]) -> Iterator[Any]:
         for response in responses:
             if len(response.piece) == PIECE_BYTES:
-                pieces[-1] += 1
+                pieces_per_attempt[-1] += 1
             yield response
 
     while True:
-        pieces.append(0)
+        pieces_per_attempt.append(0)
         try:
             return read_pieces(count(start(timeout=timeout_s)), max_bytes)
         except grpc.RpcError as error:
-            has_progress = max(pieces[-2:]) > max(pieces[:-2], default=0)
+            has_progress = max(pieces_per_attempt[-2:]) > max(pieces_per_attempt[:-2], default=0)
             if error.code() not in _TOO_SLOW or not has_progress:
                 raise
         timeout_s *= 2
@@ -241,7 +246,7 @@ def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> 
     Raises:
         DataError: If their size is above ``max_bytes``, or not as announced.
     """
-    size_bytes = -1
+    size_bytes = -1  # until the stream announces its size; any piece before that is then too much
     data = bytearray()
     for response in responses:
         if response.WhichOneof("part") == "contents":

@@ -104,6 +104,7 @@ class ServiceServer:
             bound.set_exception(error)
 
     async def _serve(self, address: str, bound: Future[str]) -> None:
+        """Start the gRPC server, report its actual address to ``start`` through ``bound``, and wait until it stops."""
         loop = asyncio.get_running_loop()
         loop.set_default_executor(ThreadPoolExecutor(STORE_THREADS, f"grpc-{self._service}-store"))
         self._stopped = asyncio.Event()
@@ -118,14 +119,14 @@ class ServiceServer:
 
         await self._server.start()
         await self._publish_health()
-        background = asyncio.create_task(self._run_in_background())
+        background_task = asyncio.create_task(self._run_in_background())
         self._loop = loop
         bound.set_result(f"{address.rpartition(':')[0]}:{port}")
 
         await self._stopped.wait()
-        background.cancel()
+        background_task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await background
+            await background_task
 
     def _add_all(self, server: grpc.aio.Server) -> None:
         self._add_to(server)
@@ -147,12 +148,12 @@ class ServiceServer:
         return port
 
     async def _publish_health(self) -> None:
-        answer = health_pb2.HealthCheckResponse
-        status = answer.SERVING if self._serving else answer.NOT_SERVING
-        for name in ("", self._service):
+        statuses = health_pb2.HealthCheckResponse
+        status = statuses.SERVING if self._serving else statuses.NOT_SERVING
+        for name in ("", self._service):  # the empty name stands for the whole server
             await self._health.set(name, status)
         # The health service's own status means "the process is alive", not "it is ready".
-        await self._health.set(health.SERVICE_NAME, answer.SERVING)
+        await self._health.set(health.SERVICE_NAME, statuses.SERVING)
 
     async def _shut_down(self, grace_s: float) -> None:
         await self._health.enter_graceful_shutdown()

@@ -83,9 +83,10 @@ class BlobServicer:
     async def GetModel(self, request: blobs_pb2.BlobsGetModelRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream a model."""
         digest = require_digest("model's digest", request.digest)
-        # The same answer in both cases: a model that is not certified here yet is not known to be public.
-        readable = await self._models.get(digest) if self._may_read(digest, request.credential) else None
-        model = require_found(readable, f"model {digest.hex()[:12]}")
+        # A model that the client may not read gets the same answer as a missing one, NOT_FOUND. It may be a public
+        # model whose certificate this server has not seen yet.
+        readable_model = await self._models.get(digest) if self._may_read(digest, request.credential) else None
+        model = require_found(readable_model, f"model {digest.hex()[:12]}")
 
         contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
         await send_model(context, blobs_pb2.BlobsGetModelResponse, model, contents, request.first_piece)

@@ -189,7 +189,7 @@ async def send_object(context: grpc.aio.ServicerContext, response: Callable[...,
     """Stream canonical bytes: first their size, then the pieces."""
     await _require_size(context, len(data), MAX_OBJECT_BYTES, what)
     await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
-    await _send_pieces(context, response, memoryview(data), 0)
+    await _send_pieces(context, response, memoryview(data), first=0)
 
 
 async def send_model(
@@ -200,8 +200,9 @@ async def send_model(
     first: int,
 ) -> None:
     """Stream a model of shape (D,): first its description, then the pieces from ``first`` on."""
-    await _require_size(context, 4 * model.size, MAX_MODEL_BYTES, "the model")
-    require_first(first, count_pieces(4 * model.size), "piece")
+    size_bytes = 4 * model.size  # in float32
+    await _require_size(context, size_bytes, MAX_MODEL_BYTES, "the model")
+    require_first(first, count_pieces(size_bytes), "piece")
 
     data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
     await send(context, response(contents=contents))
@@ -261,13 +262,13 @@ class SharedReads(Generic[V]):
         if value is not None:
             return value
 
-        read = self._reads.get(digest)
-        if read is None:
-            read = asyncio.create_task(asyncio.to_thread(self._read, digest))
-            self._reads[digest] = read
-            read.add_done_callback(lambda _: self._reads.pop(digest))
+        read_task = self._reads.get(digest)
+        if read_task is None:
+            read_task = asyncio.create_task(asyncio.to_thread(self._read, digest))
+            self._reads[digest] = read_task
+            read_task.add_done_callback(lambda _: self._reads.pop(digest))
 
-        value = await asyncio.shield(read)  # a client that disconnects must not cancel the read of the others
+        value = await asyncio.shield(read_task)  # a client that disconnects must not cancel the read of the others
         if value is not None:
             self._values[digest] = value
         return value
@@ -310,17 +311,22 @@ class CertifiedBlocks:
         self._changed = asyncio.Event()
 
     async def watch(self) -> None:
-        """Check the newest height every ``POLL_S``, and at once after a notification. Return after ``stop``."""
+        """Poll the store for its newest height until ``stop`` is called.
+
+        This polls every ``POLL_S``, and at once after ``notify``. It wakes the calls that wait in ``wait_for`` if there
+        is a new block, or if the store has become unreachable or reachable again.
+        """
         while not self._stopped:
             self._wake.clear()
             try:
                 head = await asyncio.to_thread(lambda: self._blocks.height)
                 outage = None
-            except (FlobcError, OSError) as error:  # also permanent ones, because a wrong password may be corrected
+            except (FlobcError, OSError) as error:  # even a refused password, because it may be corrected
                 head = self._head
                 outage = TransientError(f"The block store is unreachable: {error}.", POLL_S)
 
-            if head > self._head or (outage is None) != (self._outage is None):
+            has_reachability_changed = (outage is None) != (self._outage is None)
+            if head > self._head or has_reachability_changed:
                 self._head = max(head, self._head)
                 self._outage = outage
                 self._announce()
@@ -360,12 +366,12 @@ class CertifiedBlocks:
 
     async def get(self, height: int) -> bytes | None:
         """Return the encoded header and certificate at this height, or None. Errors of the store pass through."""
-        read = self._encoded.get(height)
-        if read is None:
-            read = asyncio.create_task(asyncio.to_thread(self._read, height))
-            self._encoded[height] = read
-            read.add_done_callback(lambda done: self._evict(height, done))
-        return await asyncio.shield(read)
+        read_task = self._encoded.get(height)
+        if read_task is None:
+            read_task = asyncio.create_task(asyncio.to_thread(self._read, height))
+            self._encoded[height] = read_task
+            read_task.add_done_callback(lambda done: self._evict(height, done))
+        return await asyncio.shield(read_task)
 
     def _read(self, height: int) -> bytes | None:
         block = self._blocks.get(height)

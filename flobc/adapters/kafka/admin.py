@@ -37,7 +37,7 @@ _REFUSALS = (
     errors.InvalidRequestError,
     errors.InvalidTopicError,
 )
-_HIDDEN = (errors.AuthorizationError, errors.IncompatibleBrokerVersion)
+_HIDDEN_BROKER_ERRORS = (errors.AuthorizationError, errors.IncompatibleBrokerVersion)
 """Managed services hide their brokers: they refuse a request about them, or do not offer it."""
 _MAX_REASON_CHARACTERS = 200
 
@@ -64,10 +64,11 @@ def ensure_topic(
     topic = settings.get_topic(name)
     with _open_admin(settings, f"create or check the topic {topic}") as admin:
         if not _exists(admin, settings, name):
-            counts = (partitions,) if is_exact else (partitions, BROKERS_CHOICE, 1)
+            # The acceptable numbers of partitions, the best one first.
+            partition_counts = (partitions,) if is_exact else (partitions, BROKERS_CHOICE, 1)
             # Another service may create the topic first. Then it is checked below.
             with contextlib.suppress(errors.TopicAlreadyExistsError), _explaining_missing_right(settings, topic):
-                _create(admin, settings, topic, counts, retention_s)
+                _create(admin, settings, topic, partition_counts, retention_s)
         admin.wait_for_topics([topic], timeout_ms=to_ms(settings.request_timeout_s))
 
         _check_settings(admin, settings, name, partitions if is_exact else None, retention_s)
@@ -76,22 +77,35 @@ def ensure_topic(
 
 
 def _create(
-    admin: KafkaAdminClient, settings: KafkaSettings, topic: str, counts: tuple[int, ...], retention_s: float | None
+    admin: KafkaAdminClient,
+    settings: KafkaSettings,
+    topic: str,
+    partition_counts: tuple[int, ...],
+    retention_s: float | None,
 ) -> None:
-    """Create a topic with ``COPIES`` copies, or with one on each broker if there are fewer."""
+    """Create a topic with the best settings that the broker's policy allows.
+
+    The topic gets ``COPIES`` copies, or one on each broker if there are fewer. ``partition_counts`` are the
+    acceptable numbers of partitions, the best one first.
+
+    Raises:
+        UsageError: If the broker refuses the topic, or a setting that the chain needs.
+    """
     try_out = partial(_request_topic, admin, settings, topic, is_trial=True)
 
-    # A topic that is created while brokers are away would keep too few copies forever. So the cluster's own default
-    # counts too: this trial fails until enough brokers have registered, and then tells the default.
-    default = try_out(NewTopic(counts[0], BROKERS_CHOICE)).copies
-    copies = min(COPIES, max(default, len(admin.describe_cluster()["brokers"])))
+    # Counting the brokers is not enough: a topic that is created while some are down would keep too few copies forever.
+    # So first try a request with the cluster's default number of copies. It fails until that many brokers have
+    # registered, and its answer then gives that number.
+    default_copies = try_out(NewTopic(partition_counts[0], BROKERS_CHOICE)).copies
+    copies = min(COPIES, max(default_copies, len(admin.describe_cluster()["brokers"])))
 
-    offer = negotiate(try_out, counts, copies, list_settings(retention_s))
-    missing = offer.list_missing()
-    if missing:
+    offer = negotiate(try_out, partition_counts, copies, list_settings(retention_s))
+    missing_settings = offer.list_missing()
+    if missing_settings:
         raise UsageError(
             f"Kafka at {settings.address} refuses settings that the topic {topic} needs: "
-            f"{_describe_refused(offer, missing)}; ask its operator to allow them, or to create the topic with them."
+            f"{_describe_refused(offer, missing_settings)}; ask its operator to allow them, or to create the topic "
+            "with them."
         )
 
     refusal = offer.answer.refusal
@@ -111,24 +125,36 @@ def _create(
 def _request_topic(
     admin: KafkaAdminClient, settings: KafkaSettings, topic: str, request: NewTopic, *, is_trial: bool
 ) -> Answer:
-    """Ask Kafka for a new topic. A refusal of its contents is an answer; other failures raise the library's errors."""
-    wanted = {"num_partitions": request.partitions, "replication_factor": request.copies, "configs": request.configs}
+    """Ask Kafka to create a topic, or with ``is_trial`` only whether it would.
+
+    If Kafka objects to the topic's name, partitions or settings, the answer holds its reason. Any other failure raises
+    the library's error.
+    """
+    topic_spec = {
+        "num_partitions": request.partitions,
+        "replication_factor": request.copies,
+        "configs": request.configs,
+    }
     timeout_ms = to_ms(settings.request_timeout_s)
-    (answer,) = admin.create_topics({topic: wanted}, timeout_ms, validate_only=is_trial, raise_errors=False)["topics"]
+    (answer,) = admin.create_topics({topic: topic_spec}, timeout_ms, validate_only=is_trial, raise_errors=False)[
+        "topics"
+    ]
 
-    kind = errors.for_code(answer["error_code"])
-    if kind is errors.NoError:
+    error_class = errors.for_code(answer["error_code"])
+    if error_class is errors.NoError:
         configs = {name: str(config["value"]) for name, config in answer.get("configs", {}).items()}
-        return Answer(None, max(answer.get("replication_factor", 1), request.copies, 1), configs)
+        # The answer may lack the number of copies, and the request may have asked for the default with -1.
+        copies = max(answer.get("replication_factor", 1), request.copies, 1)
+        return Answer(refusal=None, copies=copies, configs=configs)
 
-    reason = " ".join((answer.get("error_message") or kind.message).split())[:_MAX_REASON_CHARACTERS].rstrip(".")
-    if kind not in _REFUSALS:
-        raise kind(reason)
-    return Answer(reason)
+    reason = " ".join((answer.get("error_message") or error_class.message).split())[:_MAX_REASON_CHARACTERS].rstrip(".")
+    if error_class not in _REFUSALS:
+        raise error_class(reason)
+    return Answer(refusal=reason)
 
 
 def _describe_refused(offer: Offer, settings: Iterable[Setting]) -> str:
-    return ", ".join(f"{each.name}={each.values[0]} ({offer.refused[each]})" for each in settings)
+    return ", ".join(f"{setting.name}={setting.values[0]} ({offer.refused[setting]})" for setting in settings)
 
 
 def list_brokers(settings: KafkaSettings) -> list[str]:
@@ -198,7 +224,7 @@ def read_socket_buffers(settings: KafkaSettings) -> dict[str, int]:
     Raises:
         TransientError: If Kafka does not answer.
     """
-    with _open_admin(settings, "ask for the socket buffers") as admin, contextlib.suppress(*_HIDDEN):
+    with _open_admin(settings, "ask for the socket buffers") as admin, contextlib.suppress(*_HIDDEN_BROKER_ERRORS):
         broker = str(admin.describe_cluster()["brokers"][0]["broker_id"])
         configs = admin.describe_configs([ConfigResource("broker", broker)], config_filter="all")["broker"][broker]
         return {name: int(configs[name]["value"]) for name in _SOCKET_BUFFERS if name in configs}
@@ -290,7 +316,7 @@ def list_volumes(settings: KafkaSettings) -> list[Usage]:
         TransientError: If Kafka does not answer.
     """
     volumes = []
-    with _open_admin(settings, "ask for free space") as admin, contextlib.suppress(*_HIDDEN):
+    with _open_admin(settings, "ask for free space") as admin, contextlib.suppress(*_HIDDEN_BROKER_ERRORS):
         for broker in admin.describe_log_dirs([]):  # no topics, because only the volumes are of interest
             for directory in broker["log_dirs"]:
                 name = f"kafka-{broker['broker']}"
@@ -324,11 +350,12 @@ def refuse_other_prefix(settings: KafkaSettings, name: str, topics: Iterable[str
     Raises:
         UsageError: If it is. A name contains the id of its chain or federation, so the other nodes use that topic.
     """
-    others = _list_other_prefixes(settings, name, topics)
-    if others:
+    other_prefixes = _list_other_prefixes(settings, name, topics)
+    if other_prefixes:
         raise UsageError(
-            f"Kafka at {settings.address} has the topic {others[0]}{name}, but not {settings.get_topic(name)}, so this "
-            f"node would be alone; set FLOBC_KAFKA_TOPIC_PREFIX={others[0]!r} like the other nodes."
+            f"Kafka at {settings.address} has the topic {other_prefixes[0]}{name}, but not "
+            f"{settings.get_topic(name)}, so this node would be alone; set "
+            f"FLOBC_KAFKA_TOPIC_PREFIX={other_prefixes[0]!r} like the other nodes."
         )
 
 
@@ -339,33 +366,42 @@ def _list_other_prefixes(settings: KafkaSettings, name: str, topics: Iterable[st
 def _check_settings(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int | None, retention_s: float | None
 ) -> None:
+    """Check an existing topic's number of partitions, unless ``partitions`` is None, and its required settings."""
     topic = settings.get_topic(name)
-    actual = _count_partitions(admin, topic)
-    if actual == 0:  # each request may go to another broker, and they learn of a new topic at different times
+    actual_partitions = _count_partitions(admin, topic)
+    if (
+        actual_partitions == 0
+    ):  # each request may go to another broker, and they learn of a new topic at different times
         raise TransientError(
             f"A Kafka broker at {settings.address} does not know {topic} yet; trying again.", _MISSING_TOPIC_DELAY_S
         )
-    if partitions not in (None, actual):
+    if partitions not in (None, actual_partitions):
         raise UsageError(
-            f"The topic {topic} has {actual} partitions, expected {partitions}. This number decides which partition a "
-            "record belongs to. Create the topic again with the expected number."
+            f"The topic {topic} has {actual_partitions} partitions, expected {partitions}. This number decides which "
+            "partition a record belongs to. Create the topic again with the expected number."
         )
 
     configs = _read_configs(admin, topic)
-    wrong = [setting for setting in list_unmet(list_settings(retention_s), configs) if setting.is_required]
-    if wrong:
-        found = ", and ".join(
-            f"{each.name}={configs[each.name]}, expected {each.describe_expected()}" for each in wrong
+    wrong_settings = [setting for setting in list_unmet(list_settings(retention_s), configs) if setting.is_required]
+    if wrong_settings:
+        differences = ", and ".join(
+            f"{each.name}={configs[each.name]}, expected {each.describe_expected()}" for each in wrong_settings
         )
-        raise UsageError(f"The topic {topic} has {found}; fix it with {_describe_fix(settings, topic, wrong)}")
+        raise UsageError(
+            f"The topic {topic} has {differences}; fix it with {_describe_fix(settings, topic, wrong_settings)}"
+        )
 
 
 def _list_risks(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, retention_s: float | None
 ) -> Iterator[str]:
+    """Yield warnings about a topic that is usable, each as a sentence that follows "The topic NAME"."""
     topic = settings.get_topic(name)
-    for other in _list_other_prefixes(settings, name, admin.list_topics()):
-        yield f"also exists as {other}{name}, which no node here reads; give all nodes one FLOBC_KAFKA_TOPIC_PREFIX."
+    for other_prefix in _list_other_prefixes(settings, name, admin.list_topics()):
+        yield (
+            f"also exists as {other_prefix}{name}, which no node here reads; give all nodes one "
+            "FLOBC_KAFKA_TOPIC_PREFIX."
+        )
 
     configs = _read_configs(admin, topic)
     if not configs:
@@ -405,9 +441,10 @@ def _count_partitions(admin: KafkaAdminClient, topic: str) -> int:
 
 
 def _read_configs(admin: KafkaAdminClient, topic: str) -> dict[str, str]:
-    """Return all settings of a topic, or none if this user may not read them.
+    """Return all settings of a topic, or an empty dict if this user may not read them.
 
-    The library drops the broker's error. So a second request rules out a broker that did not know the topic yet.
+    The library drops the broker's error, so an empty answer may also mean that the broker does not know a new topic
+    yet. To rule this out, an empty answer is requested again after a pause.
     """
     for pause_s in (0, _MISSING_TOPIC_DELAY_S):
         time.sleep(pause_s)

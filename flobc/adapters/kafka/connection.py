@@ -183,12 +183,12 @@ Client = TypeVar("Client")
 
 _RETRY_DELAY_S = 1.0
 _MAX_ATTEMPTS = 3
-_REFUSED = (
+_REFUSED_ERRORS = (
     errors.AuthorizationError,
     *LOGIN_REFUSED,
     errors.KafkaConfigurationError,
 )
-_UNSUITABLE = (
+_UNSUITABLE_ERRORS = (
     errors.MessageSizeTooLargeError,
     errors.RecordListTooLargeError,
     errors.InvalidTopicError,
@@ -196,8 +196,8 @@ _UNSUITABLE = (
     errors.InvalidPartitionsError,
     errors.PolicyViolationError,
 )
-_GONE = (errors.OffsetOutOfRangeError, errors.LogTruncationError, errors.NoOffsetForPartitionError)
-_BROKEN = (errors.CorruptRecordError, errors.UnsupportedCodecError)
+_GONE_ERRORS = (errors.OffsetOutOfRangeError, errors.LogTruncationError, errors.NoOffsetForPartitionError)
+_BROKEN_ERRORS = (errors.CorruptRecordError, errors.UnsupportedCodecError)
 
 
 def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options: Any) -> Client:
@@ -230,33 +230,36 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
         ) from error
 
 
-def _open_past_hung_broker(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
+def _open_past_hung_broker(
+    client_class: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]
+) -> Client:
     """Open a client, even if one of several brokers accepts connections but never answers.
 
     The library would spend all its time on that broker. So each attempt leaves out other addresses.
     """
     addresses = settings.build_options()["bootstrap_servers"]
-    attempts = min(len(addresses), _MAX_ATTEMPTS)
-    if attempts == 1:
-        return _open_client(kind, settings, options)
+    num_attempts = min(len(addresses), _MAX_ATTEMPTS)
+    if num_attempts == 1:
+        return _open_client(client_class, settings, options)
 
     def open_without(left_out: int) -> Client:
-        servers = [address for index, address in enumerate(addresses) if index % attempts != left_out]
+        servers = [address for index, address in enumerate(addresses) if index % num_attempts != left_out]
         bootstrap = {"bootstrap_servers": servers, "bootstrap_timeout_ms": to_ms(settings.connect_timeout_s / 2)}
-        return _open_client(kind, settings, {**options, **bootstrap})
+        return _open_client(client_class, settings, {**options, **bootstrap})
 
-    for left_out in range(attempts - 1):
+    for left_out in range(num_attempts - 1):
         with contextlib.suppress(TransientError):
             return open_without(left_out)
-    return open_without(attempts - 1)
+    return open_without(num_attempts - 1)
 
 
-def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
-    opened: list[Any] = []
+def _open_client(client_class: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
+    """Open one client of class ``client_class``, with connections that report refused logins and throttling."""
+    network_clients: list[Any] = []
 
     def open_connections(**configs: Any) -> Any:
         client = KafkaNetClient(**configs)
-        opened.append(client)
+        network_clients.append(client)
         raise_refusals(client)
         if settings.on_throttle is not None:
             report_throttling(client, settings.on_throttle)
@@ -264,10 +267,10 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
 
     with translating_errors(settings, "connect"):
         try:
-            return kind(kafka_client=open_connections, **{**settings.build_options(), **options})
+            return client_class(kafka_client=open_connections, **{**settings.build_options(), **options})
         except BaseException:
             # A constructor that fails leaves its thread and sockets open, which would add up while Kafka is away.
-            for client in opened:
+            for client in network_clients:
                 with contextlib.suppress(Exception):
                     client.close()
             raise
@@ -290,21 +293,21 @@ def explain_error(error: BaseException, settings: KafkaSettings, what: str) -> F
     reason = _describe(error)
     server = f"Kafka at {settings.address}"
 
-    if isinstance(error, _GONE):
+    if isinstance(error, _GONE_ERRORS):
         return DataError(
             f"Cannot {what}: {server} no longer has the next record ({reason}); start from a newer "
             "certified block, or restore the topic."
         )
-    if isinstance(error, _BROKEN):
+    if isinstance(error, _BROKEN_ERRORS):
         return DataError(f"Cannot {what}: a record at {server} is broken ({reason}); restore the topic.")
 
-    if isinstance(error, _REFUSED) or "AuthorizationFailedError" in reason:
+    if isinstance(error, _REFUSED_ERRORS) or "AuthorizationFailedError" in reason:
         # if a producer has no right to write, the library raises a general error, and only its text says why
         login = "user, password" if settings.token_source is None else "token, SASL extensions"
         return UsageError(
             f"Cannot {what}: {server} refuses it ({reason}); correct the {login}, topic prefix or access rights."
         )
-    if isinstance(error, _UNSUITABLE):
+    if isinstance(error, _UNSUITABLE_ERRORS):
         return UsageError(f"Cannot {what}: {server} rejects it ({reason}); correct the topic's name or settings.")
 
     return TransientError(f"Cannot {what} now: {server} failed ({reason}); trying again.", _RETRY_DELAY_S)

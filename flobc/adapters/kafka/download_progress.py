@@ -55,7 +55,11 @@ class DownloadProgress:
         return 0.0 if self._since_s is None else time.monotonic() - self._since_s
 
     def on_poll(self, begun_s: float, *, has_records: bool) -> None:
-        """Record the result of a poll that began at ``begun_s``, by ``time.monotonic``."""
+        """Decide after a poll whether a large answer is still arriving. ``begun_s`` is the poll's ``time.monotonic``.
+
+        An answer is arriving if the poll gave no records, but enough bytes have come since the last mark. It has ended
+        when a poll gives records, or when too few bytes have come for ``_PROGRESS_S``.
+        """
         if not has_records and self.selector.received_bytes - self._mark_bytes >= _PROGRESS_BYTES:
             self._since_s = self._since_s or begun_s
             self._mark()

@@ -46,29 +46,29 @@ LOGIN_REFUSED = (
 
 
 def raise_refusals(client: Any) -> None:
-    """Make the library raise an error if a broker refused the login. It does so at the next attempt to connect.
+    """Patch a client so that, after a broker has refused its login, the next attempt to connect raises that error.
 
     The library intends to do this, but forgets each refusal at once. It also loses a broker's last message ("the
     password is wrong") if the message arrives together with the end of the connection.
     """
     manager = client._manager
-    refused: dict[Any, BaseException] = {}
-    get_connection = manager.get_connection
-    build_transport = manager._build_transport
+    refusals_by_broker: dict[Any, BaseException] = {}
+    original_get_connection = manager.get_connection
+    original_build_transport = manager._build_transport
 
     def get_watched_connection(node: Any, *arguments: Any, **options: Any) -> Any:
-        def note(error: BaseException) -> None:
+        def remember_refused_login(error: BaseException) -> None:
             if isinstance(error, LOGIN_REFUSED):
-                refused[node] = error
+                refusals_by_broker[node] = error
 
-        if node in refused:
-            raise refused.pop(node)
-        connection = get_connection(node, *arguments, **options)
-        connection.init_future.add_errback(note)
+        if node in refusals_by_broker:  # ``node`` is the library's word for a broker
+            raise refusals_by_broker.pop(node)
+        connection = original_get_connection(node, *arguments, **options)
+        connection.init_future.add_errback(remember_refused_login)
         return connection
 
     async def build_patched_transport(*arguments: Any, **options: Any) -> Any:
-        transport = await build_transport(*arguments, **options)
+        transport = await original_build_transport(*arguments, **options)
         _deliver_last_message(transport)
         return transport
 
@@ -78,7 +78,7 @@ def raise_refusals(client: Any) -> None:
 
 def _deliver_last_message(transport: Any) -> None:
     """Make a transport report the end of its connection only after the data that arrived with it."""
-    receive = transport._sock_recv
+    original_receive = transport._sock_recv
     postponed_error: BaseException | None = None
 
     def receive_data_first() -> tuple[bytes, BaseException | None]:
@@ -88,7 +88,7 @@ def _deliver_last_message(transport: Any) -> None:
             postponed_error = None
             return b"", error
 
-        data, error = receive()
+        data, error = original_receive()
         if data and error is not None:
             postponed_error = error
             return data, None
@@ -104,7 +104,7 @@ def report_throttling(client: Any, on_throttle: Callable[[float], None]) -> None
 
     def get_watched_connection(*arguments: Any, **options: Any) -> Any:
         connection = get_connection(*arguments, **options)
-        if "_maybe_throttle" not in vars(connection):
+        if "_maybe_throttle" not in vars(connection):  # only a patched connection has its own attribute
             _watch_throttling(connection, on_throttle)
         return connection
 
@@ -112,15 +112,16 @@ def report_throttling(client: Any, on_throttle: Callable[[float], None]) -> None
 
 
 def _watch_throttling(connection: Any, on_throttle: Callable[[float], None]) -> None:
-    throttle = connection._maybe_throttle
+    """Patch a connection to call ``on_throttle`` with the seconds by which each answer extends its pause."""
+    original_throttle = connection._maybe_throttle
     until_s = 0.0
 
     def throttle_and_report(response: Any) -> None:
         nonlocal until_s
-        throttle(response)
+        original_throttle(response)
 
         now_s = time.monotonic()
-        # The answers to requests that were on their way together all name the same pause.
+        # The answers to concurrent requests all name the same pause, so count only the time beyond the known pause.
         added_s = now_s + getattr(response, "throttle_time_ms", 0) / 1000 - max(until_s, now_s)
         if added_s > 0:
             until_s = max(until_s, now_s) + added_s
@@ -210,41 +211,42 @@ def read_record(batch: Any) -> Any:
     length, start = decode_varint(buffer, batch._pos)
     end = start + length
 
-    _, at = decode_varint(buffer, start)  # attributes
-    time_delta_ms, at = decode_varint(buffer, at)
-    offset_delta, at = decode_varint(buffer, at)
-    key, at = _read_bytes(buffer, at)
-    value, at = _read_bytes(buffer, at)
-    if not start <= at <= end <= len(buffer):
+    _, position = decode_varint(buffer, start)  # attributes
+    time_delta_ms, position = decode_varint(buffer, position)
+    offset_delta, position = decode_varint(buffer, position)
+    key, position = _read_bytes(buffer, position)
+    value, position = _read_bytes(buffer, position)
+    if not start <= position <= end <= len(buffer):
         raise CorruptRecordError(f"A record of {length} bytes does not end where its batch says.")
     batch._pos = end  # past all headers, also those that are not read
 
     has_brokers_time = batch.timestamp_type == batch.LOG_APPEND_TIME
     time_ms = batch.max_timestamp if has_brokers_time else batch.first_timestamp + time_delta_ms
-    kind = ControlRecord if batch.is_control_batch else DefaultRecord
+    record_class = ControlRecord if batch.is_control_batch else DefaultRecord
     offset = batch.base_offset + offset_delta
-    return kind(length, offset, time_ms, batch.timestamp_type, key, value, _read_traces(buffer[:end], at))
+    return record_class(length, offset, time_ms, batch.timestamp_type, key, value, _read_traces(buffer[:end], position))
 
 
-def _read_bytes(buffer: memoryview, at: int) -> tuple[bytes | None, int]:
+def _read_bytes(buffer: memoryview, position: int) -> tuple[bytes | None, int]:
     """Read a length and that many bytes. Return the bytes (None for a negative length) and the next position."""
-    size, at = decode_varint(buffer, at)
-    return (None, at) if size < 0 else (bytes(buffer[at : at + size]), at + size)
+    size, position = decode_varint(buffer, position)
+    return (None, position) if size < 0 else (bytes(buffer[position : position + size]), position + size)
 
 
-def _read_traces(record: memoryview, at: int) -> list[tuple[str, bytes]]:
+def _read_traces(record: memoryview, position: int) -> list[tuple[str, bytes]]:
     """Return the traces among a record's first headers. The search ends at the first unreadable header."""
     traces: list[tuple[str, bytes]] = []
     try:
-        count, at = decode_varint(record, at)
-        for _ in range(min(count, MAX_TRACES)):
-            size, at = decode_varint(record, at)
-            name = record[at : at + max(size, 0)]
-            at += max(size, 0)
+        num_headers, position = decode_varint(record, position)
+        for _ in range(min(num_headers, MAX_TRACES)):
+            # A header is a name and a value, each after its size. A negative size means that it is absent.
+            size, position = decode_varint(record, position)
+            name = record[position : position + max(size, 0)]
+            position += max(size, 0)
 
-            size, at = decode_varint(record, at)
-            value = record[at : at + max(size, 0)]
-            at += max(size, 0)
+            size, position = decode_varint(record, position)
+            value = record[position : position + max(size, 0)]
+            position += max(size, 0)
 
             if name == _HEADER_NAME:
                 traces.append((HEADER, bytes(value) if size <= _MAX_TRACE_BYTES else b""))

@@ -29,7 +29,7 @@ _GRACE_S = 2.0
 """The writer waits this much longer for a record than the library, because the library's errors are more precise."""
 _RETRY_DELAY_S = 1.0
 _LARGE_BYTES = 50_000
-_MAX_STRETCH = 8
+_MAX_TIMEOUT_FACTOR = 8
 """A record above ``_LARGE_BYTES`` that fails may only need more time, on a slow link. So each such failure doubles the
 timeouts of the next producer, up to this factor. With the defaults, the largest record then needs 13 kB/s."""
 _QUICK_RECORDS = 8
@@ -38,7 +38,7 @@ _TOO_LARGE = (MessageSizeTooLargeError, RecordListTooLargeError)
 
 
 @dataclass(frozen=True)
-class _Waiting:
+class _WaitingRecord:
     """A record that Kafka has not acknowledged yet."""
 
     size_bytes: int
@@ -64,14 +64,14 @@ class RecordWriter:
         self._sending = threading.Lock()  # held to open, use or close a producer; never by the library's thread
 
         self._changed = threading.Condition()  # guards the fields below; never held during a blocking call
-        self._waiting: dict[Future[None], _Waiting] = {}
+        self._waiting: dict[Future[None], _WaitingRecord] = {}
         self._waiting_bytes = 0
         self._failure: FlobcError | None = None
         self._too_large_bytes: int | None = None
         self._closed = False
-        self._stretch = 1
+        self._timeout_factor = 1
         self._quick_records = 0
-        self._has_lost_large = False
+        self._has_lost_large_record = False
 
         self._producer: KafkaProducer | None = None
         self._watchdog: threading.Thread | None = None
@@ -85,21 +85,23 @@ class RecordWriter:
             TransientError: If Kafka does not answer, or too many bytes wait for it for too long.
             UsageError: If Kafka refuses this user or the record.
         """
-        until_s = time.monotonic() + self._settings.append_timeout_s
+        deadline_s = time.monotonic() + self._settings.append_timeout_s
         future: Future[None] = Future()
         future.set_running_or_notify_cancel()  # a record on its way cannot be cancelled
 
-        with self._reserve_turn(until_s):
+        with self._reserve_turn(deadline_s):
             producer = self._open()
             overhead_bytes = RECORD_OVERHEAD_BYTES * (1 + len(headers))
-            self._add(future, len(key) + len(value) + overhead_bytes, until_s)
+            self._add(future, len(key) + len(value) + overhead_bytes, deadline_s)
             try:
-                sent = producer.send(self._topic, value=value, key=key, partition=partition, headers=list(headers))
+                library_future = producer.send(
+                    self._topic, value=value, key=key, partition=partition, headers=list(headers)
+                )
             except (KafkaError, ValueError) as error:
                 raise self._fail(future, error) from error
 
-        sent.add_callback(lambda _: self._settle(future, None))
-        sent.add_errback(lambda error: self._fail(future, error))
+        library_future.add_callback(lambda _: self._settle(future, failure=None))
+        library_future.add_errback(lambda error: self._fail(future, error))
         return future
 
     def close(self, timeout_s: float) -> None:
@@ -120,6 +122,7 @@ class RecordWriter:
 
     @contextlib.contextmanager
     def _reserve_turn(self, until_s: float) -> Iterator[None]:
+        """Context manager: hold the lock ``_sending``, or raise TransientError if it is not free by ``until_s``."""
         if not self._sending.acquire(timeout=max(0.0, until_s - time.monotonic())):
             raise self._build_failure("other threads blocked it for too long")
         try:
@@ -138,14 +141,14 @@ class RecordWriter:
         if self._producer is None:
             self._producer = open_client(
                 KafkaProducer,
-                replace(self._settings, request_timeout_s=self._stretch * self._settings.request_timeout_s),
+                replace(self._settings, request_timeout_s=self._timeout_factor * self._settings.request_timeout_s),
                 acks="all",
                 enable_idempotence=True,
                 linger_ms=to_ms(self._settings.linger_s),
                 batch_size=_BATCH_BYTES,
                 max_request_size=2 * MAX_RECORD_BYTES,
                 max_block_ms=to_ms(self._settings.request_timeout_s),
-                delivery_timeout_ms=to_ms(self._stretch * self._settings.delivery_timeout_s),
+                delivery_timeout_ms=to_ms(self._timeout_factor * self._settings.delivery_timeout_s),
                 allow_auto_create_topics=False,
                 metrics_enabled=False,
             )
@@ -156,14 +159,15 @@ class RecordWriter:
         return self._producer
 
     def _shorten_timeouts(self) -> None:
-        """Close an idle producer whose timeouts are longer than the link needs. The caller must hold ``_sending``.
+        """Halve extended timeouts if recent large records were quick and no record waits.
 
-        With long timeouts, a broker that hangs is noticed late.
+        With long timeouts, a broker that hangs is noticed late. The producer is closed, so that the next one gets the
+        new timeouts. The caller must hold ``_sending``.
         """
         with self._changed:
-            if self._stretch == 1 or self._quick_records < _QUICK_RECORDS or self._waiting:
+            if self._timeout_factor == 1 or self._quick_records < _QUICK_RECORDS or self._waiting:
                 return
-            self._stretch //= 2
+            self._timeout_factor //= 2
             self._quick_records = 0
         self._close_producer()
 
@@ -184,8 +188,8 @@ class RecordWriter:
                 raise self._build_failure(f"{self._waiting_bytes} bytes already wait for acknowledgement")
 
             now_s = time.monotonic()
-            deadline_s = now_s + self._stretch * self._settings.delivery_timeout_s + _GRACE_S
-            self._waiting[future] = _Waiting(size_bytes, since_s=now_s, until_s=deadline_s)
+            deadline_s = now_s + self._timeout_factor * self._settings.delivery_timeout_s + _GRACE_S
+            self._waiting[future] = _WaitingRecord(size_bytes, since_s=now_s, until_s=deadline_s)
             self._waiting_bytes += size_bytes
             if len(self._waiting) == 1:
                 self._changed.notify_all()  # tell the watching thread about the new deadline
@@ -197,30 +201,40 @@ class RecordWriter:
     def _fail(self, future: Future[None], error: BaseException) -> FlobcError:
         """Make a record's future fail, because the library reported an error. Return the translated error."""
         failure = explain_error(error, self._settings, self._what)
+
+        # The library reports "too large" for all waiting records. Only the largest of them can be blamed, so the others
+        # get a transient error and are sent again.
         if isinstance(error, _TOO_LARGE):
             with self._changed:
                 if self._too_large_bytes is None:
-                    self._too_large_bytes = max((each.size_bytes for each in self._waiting.values()), default=0)
-                own = self._waiting.get(future)
-                if own is not None and own.size_bytes < self._too_large_bytes:
+                    self._too_large_bytes = max((record.size_bytes for record in self._waiting.values()), default=0)
+                failed_record = self._waiting.get(future)
+                if failed_record is not None and failed_record.size_bytes < self._too_large_bytes:
                     failure = self._build_failure("it waited behind a record that is too large")
 
         self._settle(future, failure)
         return failure
 
     def _settle(self, future: Future[None], failure: FlobcError | None) -> None:
-        """Complete a record's future, and remove the record from the waiting ones. No-op if it was removed before."""
-        with self._changed:
-            waiting = self._waiting.pop(future, None)
-            if waiting is None:
-                return
-            self._waiting_bytes -= waiting.size_bytes
+        """Complete a record's future with ``failure``, or with success if it is None. No-op if it is no longer waiting.
 
-            if waiting.size_bytes > _LARGE_BYTES:
-                self._has_lost_large |= isinstance(failure, TransientError)
-                is_quick = time.monotonic() - waiting.since_s < self._stretch * self._settings.request_timeout_s / 4
+        A failure also becomes the writer's failure, upon which the producer is closed.
+        """
+        with self._changed:
+            record = self._waiting.pop(future, None)
+            if record is None:
+                return
+            self._waiting_bytes -= record.size_bytes
+
+            # Large records show how fast the link is, and so decide whether the timeouts grow or shrink.
+            if record.size_bytes > _LARGE_BYTES:
+                self._has_lost_large_record |= isinstance(failure, TransientError)
+                is_quick = (
+                    time.monotonic() - record.since_s < self._timeout_factor * self._settings.request_timeout_s / 4
+                )
                 self._quick_records = self._quick_records + 1 if is_quick else 0
 
+            # The other waiting records will get the writer's failure, which must not be the permanent "too large".
             if failure is not None and self._too_large_bytes is not None:
                 self._failure = self._failure or self._build_failure("it waited behind a record that is too large")
             self._failure = self._failure or failure
@@ -243,18 +257,21 @@ class RecordWriter:
         """Wait until there is a failure. If the oldest record misses its deadline, that is one."""
         with self._changed:
             while self._failure is None:
-                oldest = next(iter(self._waiting.values()), None)
+                oldest_record = next(iter(self._waiting.values()), None)
                 now_s = time.monotonic()
-                if oldest is None:
+                if oldest_record is None:
                     self._changed.wait()
-                elif now_s < oldest.until_s:
-                    self._changed.wait(oldest.until_s - now_s)
+                elif now_s < oldest_record.until_s:
+                    self._changed.wait(oldest_record.until_s - now_s)
                 else:
                     self._failure = self._build_failure("it was not acknowledged in time")
-                    self._has_lost_large = oldest.size_bytes > _LARGE_BYTES
+                    self._has_lost_large_record = oldest_record.size_bytes > _LARGE_BYTES
 
     def _give_up(self) -> None:
-        """Close the producer and fail its waiting records. The caller must hold ``_sending``."""
+        """Close the producer, fail its waiting records, and choose the timeouts of the next producer.
+
+        The timeouts double if a large record was lost, and are reset otherwise. The caller must hold ``_sending``.
+        """
         self._close_producer()
 
         with self._changed:
@@ -262,17 +279,19 @@ class RecordWriter:
             self._failure = None
             self._too_large_bytes = None
 
-            self._stretch = min(_MAX_STRETCH, 2 * self._stretch) if self._has_lost_large else 1
-            self._has_lost_large = False
+            self._timeout_factor = (
+                min(_MAX_TIMEOUT_FACTOR, 2 * self._timeout_factor) if self._has_lost_large_record else 1
+            )
+            self._has_lost_large_record = False
             self._quick_records = 0
 
-            lost = self._waiting
+            lost_futures = self._waiting
             self._waiting = {}
             self._waiting_bytes = 0
             self._changed.notify_all()
 
         # Outside the lock, because a future runs its callbacks.
-        for future in lost:
+        for future in lost_futures:
             _finish(future, failure)
 
     def _build_failure(self, reason: str) -> TransientError:

@@ -22,13 +22,13 @@ from flobc.adapters.kafka.patches import read_traces
 from flobc.errors import DataError, TransientError
 from flobc.ports.topics import Entry
 
-_START = struct.Struct(">qi")
+_BATCH_START = struct.Struct(">qi")
 _LAST_DELTA = struct.Struct(">i")
 """A batch begins with its first offset and the size of the rest. The distance to its last offset comes later."""
 _LAST_DELTA_AT = 23
 _READ_BYTES = 4 << 20
 """One ``read`` returns whole batches, until they have this size together."""
-_STARTS = "log-start-offset-checkpoint"
+_START_OFFSETS_FILE = "log-start-offset-checkpoint"
 """Kafka's file with the first valid offset of each partition whose oldest records were deleted."""
 
 
@@ -58,22 +58,23 @@ class StoredTopic:
 
     def __init__(self, directory: Path, name: str) -> None:
         folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
-        if not folders or set(folders) != set(map(str, range(len(folders)))):
+        has_consecutive_partitions = set(folders) == set(map(str, range(len(folders))))
+        if not folders or not has_consecutive_partitions:
             raise TransientError(f"Kafka's files in {directory} have no topic {name}; start the system again.", 0)
         self._folders = [folders[str(number)] for number in range(len(folders))]
 
         try:
             self.topic_id = _read_topic_id(self._folders[0])
-            deleted = _read_starts(directory / _STARTS)
+            first_valid_offsets = _read_starts(directory / _START_OFFSETS_FILE)
             self._batches = [list(_list_batches(folder)) for folder in self._folders]
             self._starts = {
-                number: max(_find_first(folder), deleted.get(folder.name, 0))
+                number: max(_find_first(folder), first_valid_offsets.get(folder.name, 0))
                 for number, folder in enumerate(self._folders)
             }
         except (OSError, ValueError) as error:
             raise DataError(f"Kafka's files in {directory} cannot be read ({error}); restore them.") from error
 
-        self._next: dict[int, int] = {}
+        self._next_offsets: dict[int, int] = {}
         self.seek({})
 
     @property
@@ -94,21 +95,25 @@ class StoredTopic:
         return []
 
     def _read_partition(self, partition: int) -> list[Entry]:
+        """Return a partition's next records, in whole batches of about ``_READ_BYTES`` together, and advance."""
         batches = self._batches[partition]
-        first_unread = bisect_right(batches, self._next[partition], key=attrgetter("end"))
+        first_unread = bisect_right(batches, self._next_offsets[partition], key=attrgetter("end"))
 
         entries: list[Entry] = []
         size_bytes = 0
         for batch in batches[first_unread:]:
             # After a seek, the position may be in the middle of a batch.
-            entries += [entry for entry in self._parse(partition, batch) if entry.offset >= self._next[partition]]
-            self._next[partition] = batch.end
+            entries += [
+                entry for entry in self._parse(partition, batch) if entry.offset >= self._next_offsets[partition]
+            ]
+            self._next_offsets[partition] = batch.end
             size_bytes += batch.size_bytes
             if size_bytes >= _READ_BYTES:
                 break
         return entries
 
     def _parse(self, partition: int, batch: _Batch) -> Iterator[Entry]:
+        """Read a batch from its segment, check its checksum, and yield its records. A control batch yields none."""
         try:
             with batch.segment.open("rb") as file:
                 file.seek(batch.position)
@@ -126,7 +131,7 @@ class StoredTopic:
 
     def seek(self, positions: Mapping[int, int]) -> None:
         """Continue reading at these offsets, by partition. In all other partitions, start at the oldest record."""
-        self._next = {**self._starts, **positions}
+        self._next_offsets = {**self._starts, **positions}
 
     def starts(self) -> dict[int, int]:
         """Return the offset of the oldest record, by partition."""
@@ -162,13 +167,15 @@ def _list_batches(folder: Path) -> Iterator[_Batch]:
             while position + _LAST_DELTA_AT + _LAST_DELTA.size <= size_bytes:
                 file.seek(position)
                 head = file.read(_LAST_DELTA_AT + _LAST_DELTA.size)
-                first, rest_bytes = _START.unpack_from(head)
-                batch_bytes = _START.size + rest_bytes
+                first_offset, rest_bytes = _BATCH_START.unpack_from(head)
+                batch_bytes = _BATCH_START.size + rest_bytes
                 if rest_bytes <= 0 or position + batch_bytes > size_bytes:
                     break
 
                 (last_delta,) = _LAST_DELTA.unpack_from(head, _LAST_DELTA_AT)
-                yield _Batch(end=first + last_delta + 1, segment=segment, position=position, size_bytes=batch_bytes)
+                yield _Batch(
+                    end=first_offset + last_delta + 1, segment=segment, position=position, size_bytes=batch_bytes
+                )
                 position += batch_bytes
 
 
@@ -187,7 +194,10 @@ def _read_topic_id(folder: Path) -> bytes:
 
 
 def _read_starts(path: Path) -> dict[str, int]:
-    """Return the first valid offset by name of the partition's folder. After two numbers, each line has one."""
+    """Return the first valid offset of each partition, by the name of the partition's folder.
+
+    Kafka's checkpoint file has two lines with a number each, and then a line ``TOPIC PARTITION OFFSET`` per partition.
+    """
     lines = path.read_text().splitlines()[2:] if path.exists() else []
     parts = [line.rsplit(" ", 2) for line in lines if line.strip()]
     return {f"{topic}-{partition}": int(offset) for topic, partition, offset in parts}

@@ -62,20 +62,25 @@ class TokenProvider(AbstractTokenProvider):  # type: ignore[misc]
             return self._token
 
     def _renew(self, endpoint: TokenEndpoint) -> None:
+        """Fetch a new token, and plan the next renewal for half of its lifetime.
+
+        If the endpoint fails while the last token is still valid, keep that token, and try again after half of its
+        remaining time.
+        """
         from flobc.adapters.kafka.oauth import fetch_token  # noqa: PLC0415 - only an endpoint needs authlib
 
-        asked_s = self._clock()
+        requested_at_s = self._clock()
         try:
             self._token, lifetime_s = fetch_token(endpoint)
         except FlobcError as error:  # a proxy in front of a failed server may answer like a refusal
-            left_s = self._expiry_s - self._clock()
-            if left_s < RETRY_DELAY_S:  # it would expire during the login, which the broker reports as a refusal
+            remaining_s = self._expiry_s - self._clock()
+            if remaining_s < RETRY_DELAY_S:  # it would expire during the login, which the broker reports as a refusal
                 raise
-            logger.warning("%s The last token is valid for another %.0f s.", error, left_s)
-            self._renew_s = self._clock() + left_s / 2
+            logger.warning("%s The last token is valid for another %.0f s.", error, remaining_s)
+            self._renew_s = self._clock() + remaining_s / 2
         else:
-            self._renew_s = asked_s + lifetime_s / 2
-            self._expiry_s = asked_s + lifetime_s
+            self._renew_s = requested_at_s + lifetime_s / 2
+            self._expiry_s = requested_at_s + lifetime_s
 
     def token(self) -> str:
         """Return a token. The library calls this in its own thread, and understands only its own errors."""

@@ -39,10 +39,10 @@ _PARTITION_FETCH_BYTES = 4 * MAX_RECORD_BYTES
 _FETCH_BYTES = 16 * MAX_RECORD_BYTES
 _SLOW_FETCH_BYTES = MAX_RECORD_BYTES // 2
 """Size of an answer on a slow link. A broker sends one batch of records even if the batch is larger."""
-_MAX_STRETCH = 32
+_MAX_TIMEOUT_FACTOR = 32
 """Largest factor for a reader's timeout. With the defaults, the largest batch then needs 4 kB/s."""
-_STRETCHED_S = 600.0
-"""After this time a reader halves its stretched timeout, to find out whether the link has become faster."""
+_SLOW_LINK_RECHECK_S = 600.0
+"""After this time a reader halves its extended timeout, to find out whether the link has become faster."""
 _MISSING_TOPIC_DELAY_S = 1.0
 _CLOSE_MS = 1_000
 _ACKNOWLEDGED_S = 5.0
@@ -91,7 +91,7 @@ class KafkaTopic:
         self._settings = replace(settings, on_throttle=self._on_reader_throttle)
         self._is_lossy = is_lossy
 
-        self._stretch = 1  # the factor of the consumer's timeout
+        self._timeout_factor = 1  # above 1 on a slow link
         self._opened_s = time.monotonic()
         self._download = DownloadProgress()
         self._consumer = _open_consumer(self._settings, self._download)
@@ -104,7 +104,7 @@ class KafkaTopic:
         self._consumer.assign(self._partitions)
 
         now_s = time.monotonic()
-        self._heard_s = now_s  # the last sign that Kafka is reachable
+        self._last_contact_s = now_s  # the last sign that Kafka is reachable
         self._polled_s = now_s
         self._counted_s = now_s  # the last count of the partitions
         self._waiting_since_s: float | None = None  # since when unread records exist, but do not arrive
@@ -112,8 +112,8 @@ class KafkaTopic:
         self._is_receiving = False
         self._newest_ms = 0
 
-        self._next: dict[int, int] = {}
-        self.seek({})
+        self._next_offsets: dict[int, int] = {}
+        self.seek({})  # to the oldest record of every partition
 
         self._writer = RecordWriter(replace(settings, on_throttle=self._on_throttle), self._topic)
 
@@ -175,8 +175,8 @@ class KafkaTopic:
             self._meter.add("flobc_kafka_read_errors_total", topic=self._label)
             raise
 
-        records, age_s = self.measure_lag()
-        self._meter.set("flobc_kafka_lag_records", records, topic=self._label)
+        lag_records, age_s = self.measure_lag()
+        self._meter.set("flobc_kafka_lag_records", lag_records, topic=self._label)
         self._meter.set("flobc_kafka_lag_seconds", age_s, topic=self._label)
         if entries:
             size_bytes = sum(len(entry.value) for entry in entries)
@@ -185,29 +185,35 @@ class KafkaTopic:
         return entries
 
     def _read(self, timeout_s: float) -> list[Entry]:
-        if self._stretch > 1 and not self._is_receiving and time.monotonic() - self._opened_s > _STRETCHED_S:
-            self._reopen(self._stretch // 2)
+        """Poll the consumer once, and return its records. If there are none, check whether Kafka still answers."""
+        # After a while with an extended timeout, try half of it, because the link may have become faster.
+        if (
+            self._timeout_factor > 1
+            and not self._is_receiving
+            and time.monotonic() - self._opened_s > _SLOW_LINK_RECHECK_S
+        ):
+            self._reopen(self._timeout_factor // 2)
 
         begun_s = time.monotonic()
         with translating_errors(self._settings, f"read {self._topic}"):
             self._follow_partitions()
-            polled = self._poll(timeout_s)
-        self._download.on_poll(begun_s, has_records=bool(polled))
+            records_by_partition = self._poll(timeout_s)
+        self._download.on_poll(begun_s, has_records=bool(records_by_partition))
         self._is_receiving = self._download.is_receiving
 
-        if not self._is_same_topic():
+        if not self._check_topic_id():
             return []
-        if not polled:
+        if not records_by_partition:
             self._check_silence()
             return []
 
         self._note_sign_of_life()
         self._has_replaced_consumer = False
-        self._newest_ms = max(records[-1].timestamp for records in polled.values())
+        self._newest_ms = max(records[-1].timestamp for records in records_by_partition.values())
 
         entries = []
-        for partition, records in polled.items():
-            self._next[partition.partition] = records[-1].offset + 1
+        for partition, records in records_by_partition.items():
+            self._next_offsets[partition.partition] = records[-1].offset + 1
             for record in records:
                 value = record.value or b""  # a record without a value is not ours; the caller rejects it as empty
                 entries.append(Entry(partition.partition, record.offset, value, read_traces(record.headers)))
@@ -220,7 +226,7 @@ class KafkaTopic:
             self._adapt_to_link()
         elif time.monotonic() < self._paused_until_s:  # a quota explains the silence
             self._note_sign_of_life()
-        elif time.monotonic() - self._heard_s > _SILENCE_S:
+        elif time.monotonic() - self._last_contact_s > _SILENCE_S:
             try:
                 self._replace_stuck_consumer()
             except TransientError:
@@ -229,7 +235,7 @@ class KafkaTopic:
                 raise
 
     def _note_sign_of_life(self) -> None:
-        self._heard_s = time.monotonic()
+        self._last_contact_s = time.monotonic()
         self._waiting_since_s = None
 
     def _follow_partitions(self) -> None:
@@ -241,25 +247,26 @@ class KafkaTopic:
             return
 
         self._counted_s = time.monotonic()
-        count = len(self._consumer.partitions_for_topic(self._topic))
-        if count > self.partitions:
-            self._partitions = [TopicPartition(self._topic, number) for number in range(count)]
+        num_partitions = len(self._consumer.partitions_for_topic(self._topic))
+        if num_partitions > self.partitions:
+            self._partitions = [TopicPartition(self._topic, number) for number in range(num_partitions)]
             self._consumer.assign(self._partitions)
-            self.seek(self._next)
+            self.seek(self._next_offsets)
 
     def _poll(self, timeout_s: float) -> dict[TopicPartition, list[Any]]:
+        """Return the consumer's next records by partition. The result is empty if Kafka has deleted them."""
         if time.monotonic() - self._polled_s > _PAUSE_S:
             self._update_metadata()
 
         try:
-            polled: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
+            records_by_partition: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
         except (OffsetOutOfRangeError, LogTruncationError) as error:
-            if self._is_same_topic():
+            if self._check_topic_id():
                 self._skip_deleted_records(error)
             return {}
         finally:
             self._polled_s = time.monotonic()
-        return polled
+        return records_by_partition
 
     def _skip_deleted_records(self, error: OffsetOutOfRangeError | LogTruncationError) -> None:
         """Continue at the oldest record of each partition that the error names. Only a lossy topic may do that."""
@@ -268,13 +275,13 @@ class KafkaTopic:
             number = next(iter(partitions)).partition
             raise LogLostError(
                 f"Kafka at {self._settings.address} no longer has the next records of {self._topic} "
-                f"(partition {number}, offset {self._next.get(number, 0)})."
+                f"(partition {number}, offset {self._next_offsets.get(number, 0)})."
             ) from error
 
         logger.info("Kafka deleted unread records of %s; continuing at the oldest one.", self._topic)
         for partition in partitions:
             self._consumer.seek_to_beginning(partition)
-            self._next.pop(partition.partition, None)
+            self._next_offsets.pop(partition.partition, None)
 
     def _update_metadata(self) -> None:
         """Ask for the topic's leaders and its id, because the topic may have been created again."""
@@ -282,10 +289,12 @@ class KafkaTopic:
             self._consumer.topics()
         except RequestTimedOutError:
             # The library asks a random broker of those that it knew last, and may choose one that hangs many times.
-            self._reopen(self._stretch)
+            self._reopen(self._timeout_factor)
 
-    def _is_same_topic(self) -> bool:
-        """Return whether the opened topic still exists. If it was created again, continue at its first record.
+    def _check_topic_id(self) -> bool:
+        """Compare the topic's current id with the known one, and adopt a new id. Return whether the id is unchanged.
+
+        A new id means that the topic was deleted and created again. A lossy topic is then read from its first record.
 
         Raises:
             LogLostError: If the topic was replaced although it must be complete.
@@ -320,15 +329,15 @@ class KafkaTopic:
         )
 
     def _adapt_to_link(self) -> None:
-        """Wait longer for smaller answers, if the one that is arriving has missed its timeout.
+        """If an answer has been arriving for a whole timeout, continue with smaller answers and twice the timeout.
 
         Raises:
             FlobcError: If even the longest timeout is too short.
         """
-        timeout_s = self._stretch * self._settings.request_timeout_s
+        timeout_s = self._timeout_factor * self._settings.request_timeout_s
         if self._download.duration_s < timeout_s:
             return
-        if self._stretch >= _MAX_STRETCH:
+        if self._timeout_factor >= _MAX_TIMEOUT_FACTOR:
             raise FlobcError(
                 f"For {timeout_s:.0f} s, bytes of {self._topic} have arrived from Kafka at {self._settings.address}, "
                 "but no complete record; check the speed of the link, and restart the process."
@@ -339,23 +348,23 @@ class KafkaTopic:
             self._topic,
             2 * timeout_s,
         )
-        self._reopen(2 * self._stretch)
+        self._reopen(2 * self._timeout_factor)
 
-    def _reopen(self, stretch: int) -> None:
-        """Continue with a new consumer, whose timeout is ``stretch`` times the usual one."""
-        old = self._consumer
+    def _reopen(self, timeout_factor: int) -> None:
+        """Continue with a new consumer, whose timeout is ``timeout_factor`` times the usual one."""
+        old_consumer = self._consumer
         download = DownloadProgress()
-        self._consumer = _open_consumer(self._settings, download, stretch)
+        self._consumer = _open_consumer(self._settings, download, timeout_factor)
         self._download = download
-        self._stretch = stretch
+        self._timeout_factor = timeout_factor
         self._opened_s = time.monotonic()
-        self._heard_s = self._opened_s
+        self._last_contact_s = self._opened_s
 
         self._consumer.assign(self._partitions)
-        self.seek(self._next)
+        self.seek(self._next_offsets)
 
         with contextlib.suppress(Exception):  # it may be broken, and is no longer needed
-            old.close(autocommit=False, timeout_ms=_CLOSE_MS)
+            old_consumer.close(autocommit=False, timeout_ms=_CLOSE_MS)
 
     def _replace_stuck_consumer(self) -> None:
         """Replace a consumer that has received nothing for two request timeouts, although there are unread records.
@@ -365,9 +374,9 @@ class KafkaTopic:
                 process, so it must end and be restarted.
             TransientError: If Kafka does not answer.
         """
-        behind = {number: end for number, end in self.ends().items() if end > self._next.get(number, 0)}
-        starts = self.starts() if behind else {}
-        if all(end <= starts[number] for number, end in behind.items()):
+        unread_ends = {number: end for number, end in self.ends().items() if end > self._next_offsets.get(number, 0)}
+        starts = self.starts() if unread_ends else {}
+        if all(end <= starts[number] for number, end in unread_ends.items()):  # no unread record exists any more
             self._waiting_since_s = None
             self._has_replaced_consumer = False
             return
@@ -385,7 +394,7 @@ class KafkaTopic:
         logger.warning("The waiting records of %s do not arrive; opening another consumer.", self._topic)
         self._has_replaced_consumer = True
         self._waiting_since_s = None
-        self._reopen(self._stretch)
+        self._reopen(self._timeout_factor)
 
     def measure_lag(self) -> tuple[int, float]:
         """Return the number of records that wait to be read, and the age in seconds of the last record that was read.
@@ -394,15 +403,15 @@ class KafkaTopic:
         The age is 0 if no record waits. The age compares the clocks of two machines, so it may be wrong by some
         seconds.
         """
-        waiting = 0
+        num_unread = 0
         for partition in self._partitions:
             end = self._consumer.highwater(partition)
             if end is not None:
-                waiting += max(0, end - self._next.get(partition.partition, 0))
+                num_unread += max(0, end - self._next_offsets.get(partition.partition, 0))
 
-        if not waiting or not self._newest_ms:
-            return waiting, 0.0
-        return waiting, max(0.0, time.time() - self._newest_ms / 1000)
+        if not num_unread or not self._newest_ms:
+            return num_unread, 0.0
+        return num_unread, max(0.0, time.time() - self._newest_ms / 1000)
 
     def seek(self, positions: Mapping[int, int]) -> None:
         """Continue reading at these offsets (see ``Topic.seek``).
@@ -418,7 +427,7 @@ class KafkaTopic:
                     "in this topic."
                 )
 
-        self._next = dict(positions)
+        self._next_offsets = dict(positions)
         for partition in self._partitions:
             if partition.partition in positions:
                 self._consumer.seek(partition, positions[partition.partition])
@@ -433,7 +442,7 @@ class KafkaTopic:
             UsageError: If access is refused.
         """
         ends = self._ask_for_offsets(self._consumer.end_offsets, f"read the end of {self._topic}")
-        self._heard_s = time.monotonic()
+        self._last_contact_s = time.monotonic()
         return ends
 
     def starts(self) -> dict[int, int]:
@@ -509,26 +518,30 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
         position = max(end - count, consumer.beginning_offsets([partition], timeout_ms)[partition])
         consumer.seek(partition, position)
 
-        newest: list[tuple[float, bytes]] = []
+        newest_records: list[tuple[float, bytes]] = []
         while position < end:
             records = consumer.poll(timeout_ms).get(partition)
             if not records:
                 raise TransientError(f"The newest records of {name} do not arrive.", _MISSING_TOPIC_DELAY_S)
-            newest += [(record.timestamp / 1000, record.value or b"") for record in records]
+            newest_records += [(record.timestamp / 1000, record.value or b"") for record in records]
             position = records[-1].offset + 1
-        return newest
+        return newest_records
 
 
-def _open_consumer(settings: KafkaSettings, download: DownloadProgress, stretch: int = 1) -> KafkaConsumer:
+def _open_consumer(settings: KafkaSettings, download: DownloadProgress, timeout_factor: int = 1) -> KafkaConsumer:
+    """Return a consumer without a group, whose received bytes ``download`` counts.
+
+    ``timeout_factor`` multiplies its timeout. A factor above 1 is for a slow link, and also makes the answers smaller.
+    """
     consumer = open_client(
         KafkaConsumer,
-        replace(settings, request_timeout_s=stretch * settings.request_timeout_s),
+        replace(settings, request_timeout_s=timeout_factor * settings.request_timeout_s),
         selector=lambda: download.selector,
         group_id=None,
         enable_auto_commit=False,
         auto_offset_reset="none",
         fetch_max_wait_ms=to_ms(settings.fetch_wait_s),
-        fetch_max_bytes=_FETCH_BYTES if stretch == 1 else _SLOW_FETCH_BYTES,
+        fetch_max_bytes=_FETCH_BYTES if timeout_factor == 1 else _SLOW_FETCH_BYTES,
         max_partition_fetch_bytes=_PARTITION_FETCH_BYTES,
         allow_auto_create_topics=False,
         metrics_enabled=False,

@@ -36,7 +36,7 @@ _SMALL_REQUESTS = (
     (_IN_SYNC, "retention.ms", "cleanup.policy", "segment.bytes", "segment.ms"),
 )
 """The settings of the small requests, because a policy may also insist that a request states some."""
-_LIMITED = {"retention.ms": str(_LONGER_MS[-1]), "retention.bytes": str(1 << 30)}
+_LIMITED_RETENTION = {"retention.ms": str(_LONGER_MS[-1]), "retention.bytes": str(1 << 30)}
 """For policies that insist on a limit. Such a request may be no good, but it leads to the other objections."""
 
 
@@ -120,7 +120,7 @@ def _list_expiring_settings(retention_ms: int) -> list[Setting]:
 
 def list_unmet(settings: Iterable[Setting], configs: Mapping[str, str]) -> list[Setting]:
     """Return the settings whose value is not good. Services that only imitate Kafka do not tell all values."""
-    return [each for each in settings if each.name in configs and not each.is_met_by(configs[each.name])]
+    return [setting for setting in settings if setting.name in configs and not setting.is_met_by(configs[setting.name])]
 
 
 def get_wanted_in_sync(copies: int) -> int:
@@ -155,13 +155,18 @@ class Offer:
     refused: Mapping[Setting, str] = field(default_factory=dict)
 
     def list_missing(self) -> list[Setting]:
-        """Return the refused settings that the chain needs, and whose value in the answer is no good either.
+        """Return the required settings that the broker refused, and for which its own value is not acceptable either.
 
-        A retention that the answer does not tell counts as no good, because records would vanish without an error.
+        If the broker's answer does not state a retention setting, that setting counts as not acceptable, because
+        records could vanish without an error.
         """
-        unmet = list_unmet(self.refused, self.answer.configs)
-        unknown = _LIMITED.keys() - self.answer.configs.keys()
-        return [each for each in self.refused if each.is_required and (each in unmet or each.name in unknown)]
+        unmet_settings = list_unmet(self.refused, self.answer.configs)
+        unstated_names = _LIMITED_RETENTION.keys() - self.answer.configs.keys()
+        return [
+            setting
+            for setting in self.refused
+            if setting.is_required and (setting in unmet_settings or setting.name in unstated_names)
+        ]
 
 
 def negotiate(
@@ -170,42 +175,52 @@ def negotiate(
     """Return the best request that a broker accepts. If there is none, the offer's answer has a refusal.
 
     Args:
-        try_out: Returns the broker's answer to a request, without creating the topic.
+        try_out: A function that returns the broker's answer to a request, without creating the topic.
         partitions: The acceptable numbers of partitions, the best one first.
         copies: The best number of copies. The broker's default is acceptable too.
         settings: What to ask for, except ``min.insync.replicas``, which follows from the copies.
     """
-    wanted = [*settings, _build_in_sync(copies)]
-    best = NewTopic(partitions[0], copies, _choose_best(wanted))
-    answer = try_out(best)
+    wanted_settings = [*settings, _build_in_sync(copies)]
+    best_request = NewTopic(partitions[0], copies, _choose_best(wanted_settings))
+    answer = try_out(best_request)
     if answer.refusal is None:
-        return Offer(best, answer)
+        return Offer(best_request, answer)
 
+    # The broker refuses the full request. Find a small one that it accepts, and add the settings to that one by one.
     reasons = []
-    for count, copy_count, configs in product(partitions, (copies, BROKERS_CHOICE), _list_small_configs(wanted)):
-        request = NewTopic(count, copy_count, configs)
+    for partition_count, copy_count, configs in product(
+        partitions, (copies, BROKERS_CHOICE), _list_small_configs(wanted_settings)
+    ):
+        request = NewTopic(partition_count, copy_count, configs)
         answer = try_out(request)
         if answer.refusal is None:
             return _add_settings(try_out, Offer(request, answer), [*settings, _build_in_sync(answer.copies)])
-        if (count, copy_count) == (best.partitions, best.copies):
+        if (partition_count, copy_count) == (best_request.partitions, best_request.copies):
             reasons.append(answer.refusal)
 
-    return Offer(best, Answer("; ".join(dict.fromkeys(reasons))))
+    distinct_reasons = dict.fromkeys(reasons)
+    return Offer(best_request, Answer(refusal="; ".join(distinct_reasons)))
 
 
 def _list_small_configs(settings: Sequence[Setting]) -> list[dict[str, str]]:
-    """Return each group of ``_SMALL_REQUESTS`` with the best values, then with the second best ones, and so on."""
-    choices = []
-    for rank in range(max(len(each.values) for each in settings)):
-        choices.append({each.name: each.values[min(rank, len(each.values) - 1)] for each in settings})
-    choices.append(choices[-1] | _LIMITED)
+    """Return the settings of the small requests to try if a broker refuses the full request, without duplicates.
 
-    small: list[dict[str, str]] = []
-    for values, names in product(choices, _SMALL_REQUESTS):
+    Each group of names in ``_SMALL_REQUESTS`` appears with the settings' best values, then with their second best
+    values, and so on, and last with a limited retention.
+    """
+    values_by_rank = []
+    for rank in range(max(len(setting.values) for setting in settings)):
+        values_by_rank.append(
+            {setting.name: setting.values[min(rank, len(setting.values) - 1)] for setting in settings}
+        )
+    values_by_rank.append(values_by_rank[-1] | _LIMITED_RETENTION)
+
+    small_configs: list[dict[str, str]] = []
+    for values, names in product(values_by_rank, _SMALL_REQUESTS):
         configs = {name: values[name] for name in names if name in values}
-        if configs not in small:
-            small.append(configs)
-    return small
+        if configs not in small_configs:
+            small_configs.append(configs)
+    return small_configs
 
 
 def _add_settings(try_out: Callable[[NewTopic], Answer], offer: Offer, settings: Iterable[Setting]) -> Offer:
@@ -219,7 +234,7 @@ def _add_settings(try_out: Callable[[NewTopic], Answer], offer: Offer, settings:
                 offer = Offer(request, answer, offer.refused)
                 break
             reason = reason or answer.refusal
-        else:
+        else:  # the broker refused every value
             offer = replace(offer, refused={**offer.refused, setting: str(reason)})
     return offer
 

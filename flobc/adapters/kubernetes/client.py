@@ -91,9 +91,9 @@ def _load(kubeconfig: str | None, context: str | None) -> tuple[client.Configura
         config.load_incluster_config(client_configuration=settings)
         return settings, _OWN_NAMESPACE.read_text().strip()
 
-    contexts, current = config.list_kube_config_contexts(kubeconfig)
-    chosen: Any = next((named for named in contexts if named["name"] == context), current)
-    return settings, chosen["context"].get("namespace") or "default"
+    contexts, current_context = config.list_kube_config_contexts(kubeconfig)
+    chosen_context: Any = next((entry for entry in contexts if entry["name"] == context), current_context)
+    return settings, chosen_context["context"].get("namespace") or "default"
 
 
 @contextmanager
@@ -112,7 +112,7 @@ def translating_errors(what: str, rights: str = LOAD_RIGHTS) -> Iterator[None]:
         yield
     except ApiException as error:
         status, reason = _read_status(error)
-        if status in _TRANSIENT or not status:
+        if status in _TRANSIENT or status == 0:  # 0: there was no HTTP answer
             raise TransientError(f"The cluster could not {what} ({reason}); try again later.", RETRY_S) from error
 
         objection = _find_objection(error)
@@ -191,7 +191,7 @@ class PodForward:
 
     def __enter__(self) -> Self:
         if self._index is None:
-            # Fail early without such a pod or the right, because a client would see no reason.
+            # Connect once now, to report a missing pod or right. Later, a client would see only a closed connection.
             with self._connect(self._list_ready()[0]):
                 pass
         self._thread.start()
@@ -199,13 +199,15 @@ class PodForward:
 
     def __exit__(self, *exception: object) -> None:
         self._stopped.set()
-        # This ends the thread's wait at once. A load test closes a forward for each pod after every measurement.
+        # A dummy connection wakes the thread from ``accept`` at once. Waiting for its timeout would slow down a load
+        # test, which closes a forward for each pod after every measurement.
         with contextlib.suppress(OSError):
             socket.create_connection(self._listener.getsockname(), _POLL_S).close()
         self._thread.join()
         self._listener.close()
 
     def _accept(self) -> None:
+        """Accept local connections until the forward is stopped, and serve each of them in its own thread."""
         while not self._stopped.is_set():
             try:
                 local, _ = self._listener.accept()
@@ -244,6 +246,10 @@ class PodForward:
         return self._pod
 
     def _list_ready(self) -> list[str]:
+        """Return the names of the role's ready pods, or raise TransientError if there is none.
+
+        If the forward has an ``index``, only the pod at that position is considered.
+        """
         with translating_errors(f"list the pods of {self._namespace}", self._rights):
             pods = self._cluster.core.list_namespaced_pod(
                 self._namespace,
@@ -254,11 +260,11 @@ class PodForward:
             pods.sort(key=lambda pod: (len(pod.metadata.name), pod.metadata.name))
             pods = pods[self._index : self._index + 1]
 
-        ready = [pod.metadata.name for pod in pods if is_ready(pod)]
-        if not ready:
+        ready_names = [pod.metadata.name for pod in pods if is_ready(pod)]
+        if not ready_names:
             doctor = f"flobc doctor --release {self._release} -n {self._namespace}"
             raise TransientError(f"No {self._role} of release {self._release} is ready; see why: {doctor}", _POLL_S)
-        return ready
+        return ready_names
 
 
 class PodProxy(PodForward):
@@ -268,6 +274,7 @@ class PodProxy(PodForward):
     """
 
     def _select_pod(self, local: socket.socket) -> str:
+        """Read and answer the client's CONNECT request, and return the name of the pod that it asks for."""
         local.settimeout(TIMEOUT_S)
         request = b""
         while not request.endswith(b"\r\n\r\n"):
@@ -290,7 +297,7 @@ def is_ready(pod: Any) -> bool:
     """Return whether a pod is ready, and not about to end."""
     conditions = pod.status.conditions or ()
     is_leaving = pod.metadata.deletion_timestamp is not None
-    return not is_leaving and any(each.type == "Ready" and each.status == "True" for each in conditions)
+    return not is_leaving and any(condition.type == "Ready" and condition.status == "True" for condition in conditions)
 
 
 def _drain(remote: socket.socket) -> None:
@@ -303,11 +310,12 @@ def _drain(remote: socket.socket) -> None:
 
 
 def _copy_both_ways(local: socket.socket, remote: socket.socket, stopped: threading.Event) -> None:
-    others = {local: remote, remote: local}
+    """Pass the bytes of each socket to the other one, until one of them closes or ``stopped`` is set."""
+    destinations = {local: remote, remote: local}
     while not stopped.is_set():
-        readable, _, _ = select.select(list(others), [], [], _POLL_S)
+        readable, _, _ = select.select(list(destinations), [], [], _POLL_S)
         for source in readable:
             data = source.recv(_PIECE_BYTES)
             if not data:
                 return
-            others[source].sendall(data)
+            destinations[source].sendall(data)

@@ -30,6 +30,7 @@ def describe_problem(pod: Any, phase_age_s: float, exits: Mapping[int, str] | No
 
 
 def _list_problems(status: Any, exits: Mapping[int, str]) -> Iterator[str]:
+    """Yield each problem in a pod's status, as a clause that follows "the pod NAME". ``exits`` explains exit codes."""
     if status.reason:  # such as an eviction
         yield f"has ended ({status.reason}): {status.message}"
     for condition in status.conditions or ():
@@ -40,11 +41,11 @@ def _list_problems(status: Any, exits: Mapping[int, str]) -> Iterator[str]:
     for container in containers:
         waiting = container.state.waiting
         is_restarting = waiting is not None and waiting.reason == _RESTARTING
-        ended = (container.last_state if is_restarting else container.state).terminated
+        termination = (container.last_state if is_restarting else container.state).terminated
 
-        if ended is not None and ended.reason == "OOMKilled":
+        if termination is not None and termination.reason == "OOMKilled":
             yield f"ran out of memory in {container.name} (OOMKilled); raise its limit in the release's Helm values"
-        elif ended is not None and ended.exit_code:
-            yield exits.get(ended.exit_code, f"has failed: {container.name} exited with {ended.exit_code}")
+        elif termination is not None and termination.exit_code:
+            yield exits.get(termination.exit_code, f"has failed: {container.name} exited with {termination.exit_code}")
         elif waiting is not None and waiting.reason not in _STARTING:
             yield f"cannot start {container.name} ({waiting.reason}): {waiting.message}"

@@ -136,43 +136,47 @@ class Release:
 
     def describe_experiment(self) -> dict[str, str]:
         """Return the attack or slowdown of each pod that has one, by the pod's name."""
-        by_set = {each.name: each.experiment for each in self.list_workloads() if each.experiment}
-        if not by_set:
+        experiment_by_set = {
+            workload.name: workload.experiment for workload in self.list_workloads() if workload.experiment
+        }
+        if not experiment_by_set:
             return {}
 
-        by_pod = {}
+        experiment_by_pod = {}
         for pod in self.list_pods():
             stateful_set = pod.name.rpartition("-")[0]
-            if stateful_set in by_set:
-                by_pod[pod.name] = by_set[stateful_set]
-        return by_pod
+            if stateful_set in experiment_by_set:
+                experiment_by_pod[pod.name] = experiment_by_set[stateful_set]
+        return experiment_by_pod
 
     def read_config_map(self, name: str) -> ConfigMap:
         """Return a ConfigMap of the release's namespace."""
         with translating_errors(f"read the ConfigMap {name}", RELEASE_RIGHTS):
-            found = self.cluster.core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
-        return ConfigMap(found.data or {}, found.metadata.annotations or {})
+            config_map = self.cluster.core.read_namespaced_config_map(name, self.namespace, _request_timeout=TIMEOUT_S)
+        return ConfigMap(config_map.data or {}, config_map.metadata.annotations or {})
 
     def list_pods(self) -> list[Pod]:
         """Return the pods, also those of Jobs and tests."""
         return [_read_pod(pod) for pod in self._list("pods", self.cluster.core.list_namespaced_pod)]
 
     def find_refusal(self, workload: Workload) -> str | None:
-        """Return why Kubernetes last refused to create a pod of this workload, such as for a quota."""
+        """Return why Kubernetes last refused to create a pod of this workload, such as for a quota, or None."""
         with translating_errors(f"list the events of {self.namespace}", RELEASE_RIGHTS):
             events = self.cluster.core.list_namespaced_event(
                 self.namespace, field_selector="reason=FailedCreate", _request_timeout=TIMEOUT_S
             ).items
 
-        own = []
+        workload_events = []
         for event in events:
             subject = event.involved_object.name
             # A Deployment's events are those of its ReplicaSets, whose names have one more part.
             if workload.name in (subject, subject.rpartition("-")[0]):
-                own.append(event)
+                workload_events.append(event)
 
-        newest = max(own, key=lambda event: event.last_timestamp or event.metadata.creation_timestamp, default=None)
-        return None if newest is None else " ".join(newest.message.split())
+        newest_event = max(
+            workload_events, key=lambda event: event.last_timestamp or event.metadata.creation_timestamp, default=None
+        )
+        return None if newest_event is None else " ".join(newest_event.message.split())
 
     @cached_property
     def ledgers(self) -> Workload:
@@ -242,8 +246,10 @@ class Release:
 
     def _list(self, kind: str, request: Any) -> list[Any]:
         with translating_errors(f"list the {kind} of {self.namespace}", RELEASE_RIGHTS):
-            found = request(self.namespace, label_selector=f"{INSTANCE}={self.name}", _request_timeout=TIMEOUT_S)
-        return [each for each in found.items if each.metadata.labels.get(_CHART) in ("flobc", _SITE_CHART)]
+            response = request(self.namespace, label_selector=f"{INSTANCE}={self.name}", _request_timeout=TIMEOUT_S)
+        return [
+            resource for resource in response.items if resource.metadata.labels.get(_CHART) in ("flobc", _SITE_CHART)
+        ]
 
 
 def _read_workload(workload: Any) -> Workload:

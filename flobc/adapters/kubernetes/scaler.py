@@ -58,16 +58,16 @@ class KubernetesScaler:
         """
         if replicas < 0:
             raise UsageError(f"The number of {role}s cannot be {replicas}; give 0 or more.")
-        found = self._find(role)
-        if replicas == found.nodes:
+        stateful_sets = self._find(role)
+        if replicas == stateful_sets.nodes:
             return
 
-        name = found.scaled.metadata.name
-        per_pod = found.nodes_per_pod
-        if replicas < found.group_pods * per_pod:
+        name = stateful_sets.scaled.metadata.name
+        per_pod = stateful_sets.nodes_per_pod
+        if replicas < stateful_sets.group_pods * per_pod:
             raise UsageError(
-                f"The groups of release {self._release} have {found.group_pods * per_pod} {role}s, so {replicas} are "
-                "not possible; change trainers.groups with helm upgrade."
+                f"The groups of release {self._release} have {stateful_sets.group_pods * per_pod} {role}s, so "
+                f"{replicas} are not possible; change trainers.groups with helm upgrade."
             )
         if replicas % per_pod:
             raise UsageError(
@@ -102,15 +102,15 @@ class KubernetesScaler:
             UsageError: If ``validate_replicas`` refuses the number, or Helm fails.
         """
         self.validate_replicas(role, replicas)
-        found = self._find(role)
-        if replicas == found.nodes:
+        stateful_sets = self._find(role)
+        if replicas == stateful_sets.nodes:
             return
         if role == "validator":
             self._require_helm().set_counts(self._find("trainer").pods, replicas)
             return
 
-        name = found.scaled.metadata.name
-        pods = replicas // found.nodes_per_pod - found.group_pods
+        name = stateful_sets.scaled.metadata.name
+        pods = replicas // stateful_sets.nodes_per_pod - stateful_sets.group_pods
         with translating_errors(f"scale {name}"):
             self._cluster.apps.patch_namespaced_stateful_set_scale(
                 name, self._namespace, {"spec": {"replicas": pods}}, _request_timeout=TIMEOUT_S
@@ -127,43 +127,53 @@ class KubernetesScaler:
 
     def is_ready(self, role: ScaledRole) -> bool:
         """Return whether exactly the desired pods exist and all are ready."""
-        found = self._find(role)
-        return all(_is_ready(workload) for workload in (found.scaled, *found.groups))
+        stateful_sets = self._find(role)
+        return all(_is_ready(workload) for workload in (stateful_sets.scaled, *stateful_sets.groups))
 
     def _find(self, role: ScaledRole) -> _StatefulSets:
+        """Return a role's StatefulSets: the one that can be scaled, and those of ``trainers.groups``.
+
+        Raises:
+            UsageError: If the pods belong to parties, or if there is not exactly one StatefulSet to scale.
+        """
         with translating_errors(f"list the StatefulSets of {self._namespace}"):
-            listed = self._cluster.apps.list_namespaced_stateful_set(
+            stateful_sets = self._cluster.apps.list_namespaced_stateful_set(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={role}",
                 _request_timeout=TIMEOUT_S,
             ).items
-        if any(PARTY in each.metadata.labels for each in listed):
+        if any(PARTY in stateful_set.metadata.labels for stateful_set in stateful_sets):
             raise UsageError(
                 f"Each {role} of release {self._release} has the data of a party, so the number cannot be scaled; "
                 "change data.parties with helm upgrade."
             )
 
-        groups = [each for each in listed if each.metadata.labels.get(GROUP, _NO_GROUP) != _NO_GROUP]
-        scaled = [each for each in listed if each not in groups]
-        if not scaled:
+        group_sets = [
+            stateful_set
+            for stateful_set in stateful_sets
+            if stateful_set.metadata.labels.get(GROUP, _NO_GROUP) != _NO_GROUP
+        ]
+        scalable_sets = [stateful_set for stateful_set in stateful_sets if stateful_set not in group_sets]
+        if not scalable_sets:
             raise UsageError(
                 f"There is no release {self._release} with {role}s in namespace {self._namespace}; see: helm list "
                 f"--namespace {self._namespace}"
             )
-        if len(scaled) > 1:
+        if len(scalable_sets) > 1:
             raise UsageError(
-                f"Release {self._release} has {len(scaled)} StatefulSets of {role}s in namespace "
+                f"Release {self._release} has {len(scalable_sets)} StatefulSets of {role}s in namespace "
                 f"{self._namespace}, but needs exactly one; do two installations have the same name?"
             )
-        return _StatefulSets(scaled[0], groups)
+        return _StatefulSets(scalable_sets[0], group_sets)
 
     def _find_autoscaler(self, name: str) -> str | None:
+        """Return the name of the autoscaler that manages the StatefulSet ``name``, or None."""
         with translating_errors(f"list the autoscalers of {self._namespace}"):
-            listed = self._cluster.autoscaling.list_namespaced_horizontal_pod_autoscaler(
+            autoscalers = self._cluster.autoscaling.list_namespaced_horizontal_pod_autoscaler(
                 self._namespace, _request_timeout=TIMEOUT_S
             ).items
 
-        for autoscaler in listed:
+        for autoscaler in autoscalers:
             target = autoscaler.spec.scale_target_ref
             if (target.kind, target.name) == ("StatefulSet", name):
                 return str(autoscaler.metadata.name)
@@ -197,9 +207,11 @@ class _StatefulSets:
 
 def _is_ready(workload: Any) -> bool:
     status = workload.status
-    wanted = workload.spec.replicas
+    wanted_pods = workload.spec.replicas
     is_status_current = (status.observed_generation or 0) >= (workload.metadata.generation or 0)
-    return bool(is_status_current and (status.replicas or 0) == wanted and (status.ready_replicas or 0) == wanted)
+    return bool(
+        is_status_current and (status.replicas or 0) == wanted_pods and (status.ready_replicas or 0) == wanted_pods
+    )
 
 
 _NANO = 1e-9
@@ -229,29 +241,29 @@ class PodMeter:
         Raises:
             TransientError: If the cluster or a kubelet fails.
         """
-        roles, nodes = self._list_pods()
+        role_by_pod, nodes = self._list_pods()
 
-        cpu_s: dict[str, float] = defaultdict(float)
+        cpu_s_by_role: dict[str, float] = defaultdict(float)
         machine_s: dict[str, float] = {}
         cores: dict[str, int] = {}
-        taken_s = []
+        update_times_s = []
 
         for node in sorted(nodes):
             try:
                 summary = self._read_summary(node)
                 cores[node] = self._read_cores(node)
             except UsageError:  # this user may not read nodes
-                return Usage(0.0, {}, {}, {})
+                return Usage(0.0, {}, {}, {})  # an empty reading
 
             machine_s[node] = _get_seconds(summary["node"])
-            taken_s.append(datetime.fromisoformat(summary["node"]["cpu"]["time"]).timestamp())
+            update_times_s.append(datetime.fromisoformat(summary["node"]["cpu"]["time"]).timestamp())
             for pod in summary.get("pods", ()):
                 reference = pod["podRef"]
-                if reference["namespace"] == self._namespace and reference["name"] in roles:
-                    cpu_s[roles[reference["name"]]] += _get_seconds(pod)
+                if reference["namespace"] == self._namespace and reference["name"] in role_by_pod:
+                    cpu_s_by_role[role_by_pod[reference["name"]]] += _get_seconds(pod)
 
-        at_s = statistics.fmean(taken_s) if taken_s else 0.0
-        return Usage(at_s, dict(cpu_s), machine_s, cores)
+        at_s = statistics.fmean(update_times_s) if update_times_s else 0.0
+        return Usage(at_s, dict(cpu_s_by_role), machine_s, cores)
 
     def _list_pods(self) -> tuple[dict[str, str], set[str]]:
         """Return the role of each pod of the release, by the pod's name, and the nodes on which these pods run."""
@@ -260,9 +272,9 @@ class PodMeter:
                 self._namespace, label_selector=f"{INSTANCE}={self._release}", _request_timeout=TIMEOUT_S
             ).items
 
-        placed = [pod for pod in pods if pod.spec.node_name]
-        roles = {pod.metadata.name: pod.metadata.labels.get(COMPONENT, "other") for pod in placed}
-        nodes = {pod.spec.node_name for pod in placed}
+        scheduled_pods = [pod for pod in pods if pod.spec.node_name]
+        roles = {pod.metadata.name: pod.metadata.labels.get(COMPONENT, "other") for pod in scheduled_pods}
+        nodes = {pod.spec.node_name for pod in scheduled_pods}
         return roles, nodes
 
     def _read_summary(self, node: str) -> dict[str, Any]:
@@ -279,8 +291,8 @@ class PodMeter:
 
     def _read_cores(self, node: str) -> int:
         with translating_errors(f"look at node {node}"):
-            described = self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S)
-        return int(described.status.capacity["cpu"])
+            node_object = self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S)
+        return int(node_object.status.capacity["cpu"])
 
 
 def _get_seconds(part: dict[str, Any]) -> float:
@@ -325,7 +337,8 @@ class HelmRelease:
         """
         values = self.read_values()
         counts = f"ratio={trainers}:{validators},nodes=null"
-        # The chart refuses both forms together, so replicas must not be left in the values of a user who gave none.
+        # The chart takes either a ratio or replicas, and refuses both together. So set replicas only if the values
+        # already have them.
         if any(values[role].get("replicas") is not None for role in ("trainers", "validators")):
             counts = f"trainers.replicas={trainers},validators.replicas={validators}"
 
@@ -337,6 +350,7 @@ class HelmRelease:
         return dict(json.loads(self._run("get", "values", self.release, "--all", "--output", "json")))
 
     def _run(self, *arguments: str) -> str:
+        """Run ``helm`` with these arguments in the release's namespace, and return its output."""
         helm = shutil.which("helm")
         if helm is None:
             raise UsageError("There is no helm on the PATH, but the upgrade needs it; install Helm 3.14 or newer.")

@@ -61,8 +61,8 @@ class ConfigMapInbox:
         if self._clock() - read_s >= CACHE_S:
             name = self._get_name(queue)
             with translating_errors(f"read the ConfigMap {name}", SITE_RIGHTS):
-                found = self._core.read_namespaced_config_map(name, self._namespace, _request_timeout=TIMEOUT_S)
-            requests = {key: base64.b64decode(value) for key, value in (found.binary_data or {}).items()}
+                config_map = self._core.read_namespaced_config_map(name, self._namespace, _request_timeout=TIMEOUT_S)
+            requests = {key: base64.b64decode(value) for key, value in (config_map.binary_data or {}).items()}
             self._cached[queue] = (requests, self._clock())
         return dict(requests)
 
@@ -102,8 +102,8 @@ class ConfigMapInbox:
             except ApiException as error:
                 if error.status != HTTPStatus.UNPROCESSABLE_ENTITY:
                     raise
-                full = f"The waiting requests would exceed the 1 MiB of the ConfigMap {name}; try again later."
-                raise TransientError(full, RETRY_S) from error
+                message = f"The waiting requests would exceed the 1 MiB of the ConfigMap {name}; try again later."
+                raise TransientError(message, RETRY_S) from error
 
     def _get_name(self, queue: Queue) -> str:
         return f"{self._release}-site-{queue}"
@@ -123,15 +123,16 @@ class _ReleaseClient:
         return False  # the site's own process serves its files, so reading fails without it
 
     def copy(self, name: str, out: Path) -> None:
-        partial = out.with_name(f".{out.name}.partial")
+        """Download a file that the site has published to ``out``, which appears only when it is complete."""
+        partial_path = out.with_name(f".{out.name}.partial")
         try:
-            with partial.open("wb") as file:
+            with partial_path.open("wb") as file:
                 file.writelines(self._read_pieces(name))
-            partial.replace(out)
+            partial_path.replace(out)
         except OSError as error:
             raise UsageError(f"Cannot write {out} ({error.strerror}); choose another place.") from error
         finally:
-            partial.unlink(missing_ok=True)
+            partial_path.unlink(missing_ok=True)
 
     def get_user(self) -> str:
         return self._inbox.read_user()
@@ -156,6 +157,7 @@ class _ReleaseClient:
         return closing(http.client.HTTPConnection(self._address, timeout=4 * TIMEOUT_S))
 
     def _get(self, connection: http.client.HTTPConnection, target: str) -> bytes | None:
+        """Return the body of the site's answer to a GET request, or None if its status is not 200."""
         try:
             connection.request("GET", target)
             response = connection.getresponse()
@@ -215,7 +217,11 @@ def serving_files(folder: Path, port: int = FILES_PORT) -> Iterator[int]:
 
 
 def _read_below(folder: Path, name: str, piece: str) -> bytes | None:
-    """Return a regular file, or the piece with this number. Return None if its name or a link leaves the folder."""
+    """Return the file ``name`` in ``folder``: all of it if ``piece`` is empty, or else the piece with this number.
+
+    Returns None if it is not a regular file, if its name or a link leaves the folder, or if it is too large to be
+    served whole.
+    """
     try:
         path = (folder / name).resolve(strict=True)
         if not (path.is_relative_to(folder.resolve()) and path.is_file()):

@@ -121,7 +121,7 @@ class PodRunner:
         return dict(self._started)
 
     def start(self, assignment: Assignment) -> None:
-        """Create the study's pod."""
+        """Create the study's pod, and give it a login at the site's proxy through its environment."""
         pod = self._build_pod(assignment)
         if assignment.name not in self._logins:  # a failed attempt may yet create a pod with the earlier login
             host = f"[{self._site.ip}]" if ":" in self._site.ip else self._site.ip
@@ -130,7 +130,8 @@ class PodRunner:
         pod["spec"]["containers"][0]["env"] += [{"name": name, "value": value} for name, value in variables]
 
         self._stopping.discard(assignment.name)
-        self._listed_s = -math.inf  # also after an error, because the pod may exist nevertheless
+        # Expire the cached list of pods before the request, because the pod may be created even if the request fails.
+        self._listed_s = -math.inf
         with translating_errors(f"create the pod {pod['metadata']['name']}", SITE_RIGHTS):
             self._core.create_namespaced_pod(self._site.namespace, pod, _request_timeout=TIMEOUT_S)
 
@@ -153,7 +154,12 @@ class PodRunner:
         return self._proxy.list_refusals()
 
     def _refresh(self) -> None:
-        # Not by the labels of the values, which an upgrade may change while the earlier pods still run.
+        """List the studies' pods again, and update what is known about each study.
+
+        A study whose pod is gone loses its login at the proxy. Pods that have ended, and pods of an earlier site pod,
+        are deleted.
+        """
+        # Select by these two labels only. An upgrade may change the other labels while the earlier pods still run.
         selector = ",".join(f"{key}={self._template['metadata']['labels'][key]}" for key in (INSTANCE, COMPONENT))
         with translating_errors(f"list the pods of {self._site.namespace}", SITE_RIGHTS):
             pods = self._core.list_namespaced_pod(
@@ -161,16 +167,16 @@ class PodRunner:
             ).items
 
         now_s = self._clock()
-        by_study = {pod.metadata.labels[STUDY]: pod for pod in pods if STUDY in pod.metadata.labels}
-        self._stopping = {name for name, pod in by_study.items() if pod.metadata.deletion_timestamp is not None}
-        self._phases = {pod.metadata.uid: self._get_phase(pod, now_s) for pod in by_study.values()}
+        pod_by_study = {pod.metadata.labels[STUDY]: pod for pod in pods if STUDY in pod.metadata.labels}
+        self._stopping = {name for name, pod in pod_by_study.items() if pod.metadata.deletion_timestamp is not None}
+        self._phases = {pod.metadata.uid: self._get_phase(pod, now_s) for pod in pod_by_study.values()}
 
-        for name in self._started.keys() - by_study.keys():
+        for name in self._started.keys() - pod_by_study.keys():
             self._logins.pop(name, None)
             self._proxy.dismiss(name)
 
         self._started = {}
-        for name, pod in by_study.items():
+        for name, pod in pod_by_study.items():
             phase, since_s = self._phases[pod.metadata.uid]
             self._started[name] = describe_problem(pod, now_s - since_s, _NETWORK_PROBLEMS)
 
@@ -182,8 +188,9 @@ class PodRunner:
         self._listed_s = now_s
 
     def _get_phase(self, pod: Any, now_s: float) -> tuple[str, float]:
-        known = self._phases.get(pod.metadata.uid)
-        return known if known is not None and known[0] == pod.status.phase else (pod.status.phase, now_s)
+        """Return a pod's phase, and the time at which this phase was first seen."""
+        last_seen = self._phases.get(pod.metadata.uid)
+        return last_seen if last_seen is not None and last_seen[0] == pod.status.phase else (pod.status.phase, now_s)
 
     def _has_claim(self, name: str) -> bool:
         with translating_errors(f"read the PersistentVolumeClaim {name}", SITE_RIGHTS):
@@ -207,20 +214,21 @@ class PodRunner:
             UsageError: If it names no claim, leaves its claim, or names the site's own.
         """
         match = _CLAIM_PATH.fullmatch(path)
-        inside_text = (match[2] or "") if match else ""
-        inside = PurePosixPath(inside_text)
-        if match is None or inside.is_absolute() or ".." in inside.parts:
+        inner_text = (match[2] or "") if match else ""
+        inner_path = PurePosixPath(inner_text)
+        if match is None or inner_path.is_absolute() or ".." in inner_path.parts:
             raise UsageError(f"the path {path} is not claim:NAME or claim:NAME/PATH")
 
         claim = match[1]
-        (site,) = (volume for volume in self._template["spec"]["volumes"] if volume["name"] == _SITE_VOLUME)
-        if claim == site["persistentVolumeClaim"]["claimName"]:
+        (site_volume,) = (volume for volume in self._template["spec"]["volumes"] if volume["name"] == _SITE_VOLUME)
+        if claim == site_volume["persistentVolumeClaim"]["claimName"]:
             raise UsageError(f"the claim {claim} holds the site's own files, which no study may read")
 
-        suffix = inside.suffix if _FILE.fullmatch(inside_text) else ""
-        return _ClaimPath(claim, "/".join(inside.parts), suffix)
+        suffix = inner_path.suffix if _FILE.fullmatch(inner_text) else ""
+        return _ClaimPath(claim, "/".join(inner_path.parts), suffix)
 
     def _build_pod(self, assignment: Assignment) -> dict[str, Any]:
+        """Return the manifest of a study's pod: the template with the study's command, folders, data sets and port."""
         pod = copy.deepcopy(dict(self._template))
         owner = {"apiVersion": "v1", "kind": "Pod", "name": self._site.name, "uid": self._site.uid}
         pod["metadata"] |= {"name": self._get_pod_name(assignment.name), "ownerReferences": [owner]}
@@ -229,13 +237,14 @@ class PodRunner:
         spec = pod["spec"]
         supervisor = spec["containers"][0]
         command = ["python", "-P", "-m", assignment.program, _INPUT, _WORK, _DATA]
-        # The template's command waits for the NetworkPolicy. As on a machine, only code requires isolation.
+        # The template's command waits until the NetworkPolicy is in effect. Only a study that brings its own code needs
+        # this isolation.
         if assignment.has_code and "command" in supervisor:
             command = [*supervisor["command"], self._site.ip, *command]
         supervisor["command"] = command
 
         if assignment.is_job:
-            # Not 0 s, with which the API forgets a pod before its processes have ended.
+            # The grace period is 1 s, because with 0 s the API forgets a pod before its processes have ended.
             spec |= {"initContainers": [], "terminationGracePeriodSeconds": 1}
             supervisor |= {"env": [], "ports": []}
             pod["metadata"]["labels"][JOB_LABEL] = "true"
@@ -255,6 +264,7 @@ class PodRunner:
 
 
 def _add_datasets(spec: dict[str, Any], datasets: Mapping[str, _ClaimPath]) -> None:
+    """Add the data sets to a pod's ``spec``, each mounted read-only under its name in the first container."""
     # One volume for each claim, because a pod that names a claim twice never starts.
     claims = sorted({path.claim for path in datasets.values()})
     for number, claim in enumerate(claims):

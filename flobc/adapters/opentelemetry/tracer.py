@@ -101,7 +101,7 @@ class IdTracer(Tracer):
         """Start a span. As with the SDK's default sampler, it is sampled unless its parent is not."""
         trace_id = get_trace_id(parent) if parent else f"{self._random.randrange(1, 1 << 128):032x}"
         span_id = f"{self._random.randrange(1, 1 << 64):016x}"
-        flags = parent[_FLAGS_AT:] or "01"
+        flags = parent[_FLAGS_AT:] or "01"  # 01 means sampled
 
         span = Span()
         span.trace = f"00-{trace_id}-{span_id}-{flags}"
@@ -199,11 +199,11 @@ def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer 
     if file is None and not any(name.startswith("OTEL_") for name in os.environ):
         return IdTracer()
 
-    named = Resource({"service.name": service, "service.instance.id": node})
+    default_resource = Resource({"service.name": service, "service.instance.id": node})
     try:
         provider = TracerProvider(
             id_generator=SystemIdGenerator(),
-            resource=named.merge(OTELResourceDetector().detect()),
+            resource=default_resource.merge(OTELResourceDetector().detect()),
             shutdown_on_exit=False,
             span_limits=SpanLimits(max_links=MAX_TRACES),
         )
@@ -212,9 +212,9 @@ def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer 
             f"OTEL_TRACES_SAMPLER or OTEL_TRACES_SAMPLER_ARG is wrong ({error}); correct or unset it."
         ) from error
 
-    collector = next((name for name in _ENDPOINTS if os.environ.get(name)), None)
-    if collector is not None:
-        provider.add_span_processor(BatchSpanProcessor(_build_exporter(collector)))
+    endpoint_variable = next((name for name in _ENDPOINTS if os.environ.get(name)), None)
+    if endpoint_variable is not None:
+        provider.add_span_processor(BatchSpanProcessor(_build_exporter(endpoint_variable)))
     if file is not None:
         provider.add_span_processor(BatchSpanProcessor(SpanFile(file), schedule_delay_millis=FILE_DELAY_MS))
     return SdkTracer(provider)

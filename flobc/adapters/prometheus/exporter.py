@@ -47,13 +47,14 @@ class Metrics(Meter):
         self._metrics: dict[str, Any] = {}
         for metric in CATALOGUE:
             options: dict[str, Any] = {"labelnames": metric.labels}
+            # A gauge is registered only when it gets its first value.
             options["registry"] = None if metric.kind == "gauge" else self._registry
             if metric.kind == "histogram":
                 options["buckets"] = metric.buckets
             self._metrics[metric.name] = _KINDS[metric.kind](metric.name, metric.help, **options)
 
         self._series: dict[tuple[object, ...], Any] = {}
-        self._hidden = {metric.name for metric in CATALOGUE if metric.kind == "gauge"}
+        self._unset_gauges = {metric.name for metric in CATALOGUE if metric.kind == "gauge"}
         self._showing = threading.Lock()
         self._changing_phase = threading.Lock()
         self._server: WSGIServer | None = None
@@ -76,6 +77,7 @@ class Metrics(Meter):
         return f"{host}:{self._server.server_port}"
 
     def _answer(self, request: WSGIEnvironment, start: StartResponse) -> Iterable[bytes]:
+        """Answer an HTTP request: /ready for readiness, a PUT for the phase of a load test, or else the metrics."""
         if request["PATH_INFO"] == "/ready":
             (family,) = self._metrics["flobc_ready"].collect()
             start("200 OK" if family.samples[0].value else "503 Service Unavailable", [])
@@ -107,14 +109,14 @@ class Metrics(Meter):
     def add(self, name: str, amount: float = 1, **labels: str) -> None:
         """Add to a counter or a gauge."""
         self._find(name, labels).inc(amount)
-        if name in self._hidden:
-            self._show(name)
+        if name in self._unset_gauges:
+            self._register_gauge(name)
 
     def set(self, name: str, value: float, **labels: str) -> None:
         """Set a gauge."""
         self._find(name, labels).set(value)
-        if name in self._hidden:
-            self._show(name)
+        if name in self._unset_gauges:
+            self._register_gauge(name)
 
     def clear(self, name: str) -> None:
         """Remove all series of a gauge that has labels."""
@@ -137,11 +139,11 @@ class Metrics(Meter):
             raise
         self.observe("flobc_job_seconds", time.monotonic() - start_s, work=job)
 
-    def _show(self, name: str) -> None:
+    def _register_gauge(self, name: str) -> None:
         with self._showing:
-            if name in self._hidden:
+            if name in self._unset_gauges:
                 self._registry.register(self._metrics[name])
-                self._hidden.discard(name)
+                self._unset_gauges.discard(name)
 
     def _find(self, name: str, labels: dict[str, str]) -> Any:
         """Return the series with these labels. It is cached, because the library checks the labels at every call."""

@@ -75,7 +75,7 @@ _OUT_OF_MEMORY = "command not allowed when used memory"
 """The server's error contains this text if a write exceeds maxmemory, also in transactions and scripts."""
 
 
-class _Sequence:
+class _PinnedClient:
     """A client with one connection, which it does not replace while ``has_begun`` is set."""
 
     def __init__(self, open_client: Callable[..., Any]) -> None:
@@ -121,40 +121,41 @@ class RedisClient:
             self._open_client = partial(redis.Redis, settings.host, settings.port, **options)
 
         self._pool = self._open_client()
-        self._idle: list[_Sequence] = []
+        self._idle_clients: list[_PinnedClient] = []
         self._thread = threading.local()
 
     @property
-    def _sequence(self) -> _Sequence | None:
-        return getattr(self._thread, "sequence", None)
+    def _pinned_client(self) -> _PinnedClient | None:
+        return getattr(self._thread, "pinned_client", None)
 
     @property
     def _redis(self) -> Any:
-        return self._pool if self._sequence is None else self._sequence.redis
+        return self._pool if self._pinned_client is None else self._pinned_client.redis
 
     @contextmanager
     def on_one_connection(self) -> Iterator[None]:
-        """Context manager: send this thread's commands over one connection. If it ends, all further ones fail.
+        """Context manager: send this thread's commands over one connection. If it breaks, all further commands fail.
 
-        A failover loses the old master's newest writes, although it has acknowledged them. A replica applies writes in
-        order. So of the writes over one connection, the new master has the first ones, and never a later one alone.
+        This keeps dependent writes in order across a failover. A failover can lose the old master's newest writes,
+        although it has acknowledged them. But a replica applies writes in order, so if the new master has a write of
+        this connection, it also has all earlier ones. Reconnecting in between would break this guarantee.
         """
-        if self._sequence is not None:
+        if self._pinned_client is not None:  # a nested use shares the outer connection
             yield
             return
 
         try:
-            sequence = self._idle.pop()
+            pinned_client = self._idle_clients.pop()
         except IndexError:
-            sequence = _Sequence(self._open_client)
+            pinned_client = _PinnedClient(self._open_client)
 
-        self._thread.sequence = sequence
+        self._thread.pinned_client = pinned_client
         try:
             yield
         finally:
-            self._thread.sequence = None
-            sequence.has_begun = False
-            self._idle.append(sequence)
+            self._thread.pinned_client = None
+            pinned_client.has_begun = False
+            self._idle_clients.append(pinned_client)
 
     def key(self, *parts: object) -> str:
         """Return a key with the chain's prefix."""
@@ -192,21 +193,21 @@ class RedisClient:
 
     def forget_all(self) -> int:
         """Delete all keys with the chain's prefix and return their number."""
-        count = 0
+        num_deleted = 0
         cursor = "0"
         while True:
             cursor, keys = self.call("SCAN", cursor, "MATCH", self.key("*"), "COUNT", _SCANNED_KEYS)
             if keys:
                 self.call("UNLINK", *keys)
-                count += len(keys)
-            if int(cursor) == 0:
-                return count
+                num_deleted += len(keys)
+            if int(cursor) == 0:  # the scan is complete
+                return num_deleted
 
     def close(self) -> None:
         """Close all connections."""
         self._pool.close()
-        for sequence in self._idle:
-            sequence.redis.close()
+        for pinned_client in self._idle_clients:
+            pinned_client.redis.close()
         for sentinel in self._sentinels:
             sentinel.close()
 
@@ -221,12 +222,13 @@ class RedisClient:
             self._meter.add("flobc_redis_errors_total")
             raise
         finally:
-            if self._sequence is not None:
-                self._sequence.has_begun = True
+            if self._pinned_client is not None:
+                self._pinned_client.has_begun = True
         self._meter.observe("flobc_redis_command_seconds", time.monotonic() - start_s, command=command.lower())
 
     @contextmanager
     def _translating_errors(self) -> Iterator[None]:
+        """Context manager: turn the library's errors into UsageError for refusals, and TransientError for outages."""
         try:
             yield
         except (redis.AuthenticationError, redis.exceptions.NoPermissionError) as error:
@@ -257,10 +259,10 @@ class RedisClient:
 
     def _explain_missing_master(self) -> FlobcError:
         """Ask the Sentinels why they name no master, because the library reports all causes in the same way."""
-        names: set[str] = set()
+        master_names: set[str] = set()
         for sentinel in self._sentinels:
             try:
-                names.update(sentinel.sentinel_masters())
+                master_names.update(sentinel.sentinel_masters())
             except redis.AuthenticationError as error:
                 return UsageError(
                     f"The Sentinels at {self.address} refuse the login ({error}); correct "
@@ -269,13 +271,13 @@ class RedisClient:
             except redis.RedisError:
                 continue
 
-        if names and self._settings.master not in names:
+        if master_names and self._settings.master not in master_names:
             return UsageError(
-                f"The Sentinels at {self.address} watch no master of this name, only {', '.join(sorted(names))}; "
-                "correct the address."
+                f"The Sentinels at {self.address} watch no master of this name, only "
+                f"{', '.join(sorted(master_names))}; correct the address."
             )
 
-        cause = "its master is down, and no replica has taken over yet" if names else "no Sentinel answers"
+        cause = "its master is down, and no replica has taken over yet" if master_names else "no Sentinel answers"
         return TransientError(f"Redis at {self.address} cannot be used now: {cause}; trying again.", RETRY_DELAY_S)
 
 
@@ -297,8 +299,9 @@ def check_server(client: RedisClient) -> None:
     if _parse_version(version) < _OLDEST_VERSION:
         raise UsageError(f"Redis at {client.address} has version {version}, but 6.2 or newer is required; upgrade it.")
 
-    # A master keeps its backlog for an hour after its last replica has gone, and a promoted replica has one too. So a
-    # ledger can start while a failover has left the master alone.
+    # An active replication backlog counts like a replica, so that a ledger can start while a failover has left the
+    # master alone. A master keeps its backlog for an hour after its last replica has gone, and a promoted replica has
+    # a backlog too.
     if not (info.get("aof_enabled") or info.get("connected_slaves") or info.get("repl_backlog_active")):
         why = "has appendonly no and no replica, so a crash would lose certified blocks; add a replica, or"
         raise _build_setting_error(client, why, "appendonly yes")

@@ -63,6 +63,7 @@ class PagedValues:
         for _ in range(_ATTEMPTS):
             for commands in self._list_batches(name, memoryview(data)):
                 self._client.write_together([("HSET", self._begun, name, len(data)), *commands])
+            # The script marks the value as complete, unless a piece has been deleted meanwhile.
             if self._finish(self._get_keys(name), [name, len(data), self._piece_bytes]):
                 return
 
@@ -78,24 +79,26 @@ class PagedValues:
         Raises:
             DataError: If a piece is missing or too short.
         """
-        stored = self._client.call("HGET", self.held, name)
-        if stored is None:
+        stored_size = self._client.call("HGET", self.held, name)
+        if stored_size is None:
             return None
-        size = self._parse_size(name, stored)
+        size = self._parse_size(name, stored_size)
 
         data = bytearray(size)
         offset = 0
-        per_batch = max(1, _BATCH_BYTES // self._piece_bytes)
-        count = -(-size // self._piece_bytes)
-        for first in range(0, count, per_batch):
-            keys = [self._get_piece_key(name, index) for index in range(first, min(first + per_batch, count))]
+        pieces_per_batch = max(1, _BATCH_BYTES // self._piece_bytes)
+        num_pieces = -(-size // self._piece_bytes)  # rounded up
+        for first in range(0, num_pieces, pieces_per_batch):
+            keys = [
+                self._get_piece_key(name, index) for index in range(first, min(first + pieces_per_batch, num_pieces))
+            ]
             for index, piece in enumerate(self._client.call("MGET", *keys), first):
-                expected = min(self._piece_bytes, size - offset)
-                if piece is None or len(piece) != expected:
-                    self._require_forgotten(name, index, expected, piece)
+                expected_bytes = min(self._piece_bytes, size - offset)
+                if piece is None or len(piece) != expected_bytes:
+                    self._require_forgotten(name, index, expected_bytes, piece)
                     return None
-                data[offset : offset + expected] = piece
-                offset += expected
+                data[offset : offset + expected_bytes] = piece
+                offset += expected_bytes
         return data
 
     def has(self, name: str) -> bool:
@@ -114,13 +117,18 @@ class PagedValues:
             self.forget(name)
 
     def _list_batches(self, name: str, data: memoryview) -> Iterator[list[tuple[str, str, memoryview]]]:
-        width = self._piece_bytes
-        step = width * max(1, _BATCH_BYTES // width)
-        for start in range(0, len(data), step):
-            stop = min(start + step, len(data))
+        """Yield the SET commands for a value's pieces, in lists of about ``_BATCH_BYTES`` for one transaction each."""
+        piece_bytes = self._piece_bytes
+        batch_bytes = piece_bytes * max(1, _BATCH_BYTES // piece_bytes)
+        for start in range(0, len(data), batch_bytes):
+            stop = min(start + batch_bytes, len(data))
             yield [
-                ("SET", self._get_piece_key(name, offset // width), data[offset : min(offset + width, stop)])
-                for offset in range(start, stop, width)
+                (
+                    "SET",
+                    self._get_piece_key(name, offset // piece_bytes),
+                    data[offset : min(offset + piece_bytes, stop)],
+                )
+                for offset in range(start, stop, piece_bytes)
             ]
 
     def _get_piece_key(self, name: str, index: int | str) -> str:

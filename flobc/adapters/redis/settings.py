@@ -93,6 +93,7 @@ class RedisSettings:
 
     @classmethod
     def _parse(cls, url: str, prefix: str) -> RedisSettings:
+        """Return the settings in a URL with a scheme, or raise ValueError if it is malformed."""
         match = _URL.fullmatch(url)
         if match is None:
             raise ValueError("not a Redis URL")

@@ -105,8 +105,8 @@ class RedisBlocks:
         Raises:
             TransientError: Also if the server's answer was lost. The block may then be stored or not.
         """
-        parent = _name_head(block.height - 1, block.header.parent)
-        if self._read_head() != parent.encode():
+        parent_head = _name_head(block.height - 1, block.header.parent)
+        if self._read_head() != parent_head.encode():
             return False
 
         # The body comes first, so that the head never refers to a block that is not complete.
@@ -117,9 +117,9 @@ class RedisBlocks:
 
         # The script compares the head again, because another replica may have moved it meanwhile.
         data = encode(entry)
-        head = _name_head(block.height, compute_header_digest(block.header))
+        new_head = _name_head(block.height, compute_header_digest(block.header))
         keys = [self._client.key("head"), self._get_key(block.height), self._bodies.held]
-        outcome = self._append(keys, [self._genesis, parent, head, sha256(data).digest() + data, body_name])
+        outcome = self._append(keys, [self._genesis, parent_head, new_head, sha256(data).digest() + data, body_name])
 
         if outcome == _BODY_LOST:
             raise TransientError(
@@ -171,21 +171,24 @@ class RedisBlocks:
         try:
             entry = self._read_entry(height)
         except DataError:
-            entry = None  # its body stays, because nothing names it any more
+            entry = None  # the body cannot be deleted, because only the damaged entry had its name
 
         is_dropped = self._drop([self._client.key("first"), self._get_key(height)], [height, height + 1])
         if is_dropped and entry is not None:
             self._bodies.forget(_name_body(height, entry.body))
 
     def begin(self, parent: Header) -> None:
-        """Continue after the block with this header, unless the store has it."""
+        """Make the store continue after the block with the header ``parent``, and delete all stored blocks.
+
+        This does nothing if the store has already reached that block's height.
+        """
         head = self._read_head()
         height = self._parse_height(head)
         if height >= parent.height:
             return
 
-        for old in range(self.first, height + 1):
-            self.drop(old)
+        for old_height in range(self.first, height + 1):
+            self.drop(old_height)
 
         keys = [self._client.key("head"), self._client.key("first")]
         new_head = _name_head(parent.height, compute_header_digest(parent))
@@ -207,6 +210,11 @@ class RedisBlocks:
         return self._client.key("block", height)
 
     def _read_entry(self, height: int) -> _Entry | None:
+        """Return a block without its body, or None if the store does not cover this height.
+
+        Raises:
+            DataError: If the entry is damaged, or missing between the oldest and the newest block.
+        """
         if height < 1:
             return None
 
@@ -218,10 +226,11 @@ class RedisBlocks:
                 raise self._build_damage_error(height, "it is missing, but the head refers to it")
             return None
 
-        if sha256(data[32:]).digest() != data[:32]:
+        checksum, encoded_entry = data[:32], data[32:]
+        if sha256(encoded_entry).digest() != checksum:
             raise self._build_damage_error(height, "it has another digest")
         try:
-            return decode(_Entry, data[32:])
+            return decode(_Entry, encoded_entry)
         except RemoteProtocolError as error:
             raise self._build_damage_error(height, str(error)) from error
 
@@ -274,7 +283,7 @@ class RedisModels:
         if data is None:
             return None
 
-        if len(data) % 4 == 0:
+        if len(data) % 4 == 0:  # a whole number of float32 values
             model = np.frombuffer(data, dtype="<f4").astype(np.float32, copy=False)
             if compute_model_digest(model, self._chunk_size) == digest:
                 return model
@@ -361,16 +370,16 @@ class RedisModelIndex:
 
     def get_best(self) -> BestModel | None:
         """Return which model is best, or None if nothing can be decoded."""
-        stored = []
+        candidates = []
         for data in self._client.call("HVALS", self._best_key):
             with suppress(RemoteProtocolError):  # the comparison then begins again
-                stored.append(decode(BestModel, data))
-        return max(stored, key=lambda best: best.height, default=None)
+                candidates.append(decode(BestModel, data))
+        return max(candidates, key=lambda best: best.height, default=None)
 
     def _drop(self, key: str, below: int) -> None:
-        old = [height for height in self._client.call("HKEYS", key) if int(height) < below]
-        if old:
-            self._client.call("HDEL", key, *old)
+        old_heights = [height for height in self._client.call("HKEYS", key) if int(height) < below]
+        if old_heights:
+            self._client.call("HDEL", key, *old_heights)
 
 
 class RedisStates:
@@ -422,9 +431,11 @@ class RedisCheckpoints:
         data = self._client.call("HGET", self._key, height)
         if data is None:
             return None
-        if sha256(data[32:]).digest() != data[:32]:
+
+        checksum, encoded_checkpoint = data[:32], data[32:]
+        if sha256(encoded_checkpoint).digest() != checksum:
             raise DataError(f"The checkpoint {height} in Redis at {self._client.address} is damaged; use another one.")
-        return decode(Checkpoint, data[32:])
+        return decode(Checkpoint, encoded_checkpoint)
 
     def list_heights(self) -> list[int]:
         """Return the heights of all checkpoints in ascending order."""
