@@ -37,20 +37,20 @@ _TLS_FLAGS = ("--tls-ca", "--tls-certificate", "--tls-key")
 
 @dataclass(frozen=True)
 class ChainLocation:
-    """Where the user says that a chain is. Without ``given`` and ``release``, it is the newest run.
+    """Where the user says that a chain is. Without ``path_argument`` and ``release``, it is the newest run.
 
-    The chain of a release is at its ledgers, through a forwarded port. For the release of a site, ``given`` names a
+    The chain of a release is read from its ledgers, through a forwarded port. For the release of a site, PATH names a
     study, whose chain is copied. The port and the copy last until the command ends.
 
     Attributes:
-        given: The argument PATH: a directory, an export, the addresses of ledgers, or a study's name.
+        path_argument: The argument PATH: a directory, an export, the addresses of ledgers, or a study's name.
         tls_ca: The PEM file of the ledgers' certificate authority. Mutual TLS needs all three files.
         tls_certificate: The PEM file of the user's certificate.
         tls_key: The PEM file of its key.
         release: The Helm release, if the user named one.
     """
 
-    given: str | None = None
+    path_argument: str | None = None
     tls_ca: Path | None = None
     tls_certificate: Path | None = None
     tls_key: Path | None = None
@@ -58,9 +58,9 @@ class ChainLocation:
 
     @cached_property
     def _source(self) -> str | None:
-        """PATH, or what stands for the release on this machine."""
+        """PATH, or for a release, the address of a forwarded port or the path of a local copy of the study's chain."""
         if self.release.name is None:
-            return self.given
+            return self.path_argument
 
         context = click.get_current_context()
         if self.release.is_site:
@@ -68,11 +68,11 @@ class ChainLocation:
 
             with SiteLocation(None, self.release).open() as client:
                 folder = Path(context.with_resource(TemporaryDirectory(prefix="flobc-")))
-                return str(copy_chain(client, self.given, folder))
+                return str(copy_chain(client, self.path_argument, folder))
 
-        if self.given is not None:
-            raise UsageError(f"{self.given} and --release both name a chain; give one of them.")
-        return context.with_resource(self.release.found.forward_ledgers()).address
+        if self.path_argument is not None:
+            raise UsageError(f"{self.path_argument} and --release both name a chain; give one of them.")
+        return context.with_resource(self.release.deployed.forward_ledgers()).address
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -100,19 +100,25 @@ class ChainLocation:
         """
         return self._source or str(self.path)
 
-    def list_parts(self, more: Sequence[str]) -> list[ChainLocation]:
-        """Return the locations of one chain's parts: this one and ``more``. A chain's release comes beside PATH."""
-        parts = [replace(self, given=given, release=ReleaseLocation()) for given in more]
-        if self.given is None or self.release.name is None or self.release.is_site:
-            return [self, *parts]
-        return [replace(self, given=None), replace(self, release=ReleaseLocation()), *parts]
+    def list_parts(self, other_paths: Sequence[str]) -> list[ChainLocation]:
+        """Return one location for each part of a chain: this location, followed by ``other_paths``.
+
+        If the user gave both PATH and the release of a chain, these are two parts, and the release comes first.
+        """
+        other_parts = [replace(self, path_argument=path, release=ReleaseLocation()) for path in other_paths]
+        if self.path_argument is None or self.release.name is None or self.release.is_site:
+            return [self, *other_parts]
+
+        release_part = replace(self, path_argument=None)
+        path_part = replace(self, release=ReleaseLocation())
+        return [release_part, path_part, *other_parts]
 
     def describe(self, reader: ChainReader) -> str:
         """Return where the open chain is, in the user's words."""
         if self.release.name is None:
             return reader.name if self.path is None else str(self.path)
-        study = "" if self.path is None else f"study {self.path.name.removesuffix('.flobc.zip')} of the "
-        return f"{study}{self.release.found}"
+        study_prefix = "" if self.path is None else f"study {self.path.name.removesuffix('.flobc.zip')} of the "
+        return f"{study_prefix}{self.release.deployed}"
 
     def read_tls(self) -> TlsSettings | None:
         """Return the files for mutual TLS: those of the options, or else those that services find in the environment.
@@ -124,16 +130,18 @@ class ChainLocation:
         if self.release.name is None or not self.addresses:
             return tls
 
-        release = self.release.found
-        if "FLOBC_GRPC_CA" not in release.ledgers.environment:
+        release = self.release.deployed
+        if "FLOBC_GRPC_CA" not in release.ledgers.environment:  # the release does not use TLS
             return None
         if tls is None:
             raise UsageError(f"The {release} uses mutual TLS; give --tls-ca, --tls-certificate and --tls-key.")
+        # The connection goes to a forwarded local port, but the certificate names the ledgers' host in the cluster.
         return replace(tls, proxy=None, server_name=release.get_host(release.ledgers))
 
     def _read_tls_files(self) -> TlsSettings | None:
-        given = (self.tls_ca, self.tls_certificate, self.tls_key)
-        files = [path for path in given if path is not None]
+        """Return the TLS settings from the ``--tls-...`` options or else the environment, or None if there are none."""
+        option_values = (self.tls_ca, self.tls_certificate, self.tls_key)
+        files = [path for path in option_values if path is not None]
         if not files:
             if not self.addresses:
                 return None
@@ -146,9 +154,9 @@ class ChainLocation:
                 "--tls-ca, --tls-certificate and --tls-key work only with ledgers. Give a ledger's address, for "
                 "example ledger-1:7100, in place of PATH."
             )
-        if len(files) < len(given):
-            missing = _TLS_FLAGS[given.index(None)]
-            raise UsageError(f"{missing} is missing; TLS with a ledger requires a CA, a certificate and a key.")
+        if len(files) < len(option_values):
+            missing_flag = _TLS_FLAGS[option_values.index(None)]
+            raise UsageError(f"{missing_flag} is missing; TLS with a ledger requires a CA, a certificate and a key.")
         from flobc.runtime.settings import GrpcCommand, read_settings  # noqa: PLC0415
 
         # The proxy still comes from the environment.
@@ -186,10 +194,10 @@ class ChainLocation:
             return None
         from flobc.ops.release_kafka import reaching_kafka  # noqa: PLC0415
 
-        return click.get_current_context().with_resource(reaching_kafka(self.release.found, "reader"))
+        return click.get_current_context().with_resource(reaching_kafka(self.release.deployed, "reader"))
 
     def _find_study_chain(self) -> Path | None:
-        """Return the chain's file if PATH is a study's folder."""
+        """Return the chain's file if PATH is a study's folder, and None if PATH is anything else."""
         path = self.path
         if path is None or not os.access(path, os.X_OK) or not is_study_folder(path):
             return None
@@ -200,7 +208,7 @@ class ChainLocation:
         return path / CHAIN
 
     def find_study_folder(self) -> Path | None:
-        """Return the study's folder that PATH is, or whose chain it is; otherwise None.
+        """Return the study's folder if PATH is such a folder or the chain's file in it; otherwise return None.
 
         Raises:
             UsageError: If the folder holds a series of studies, or has no chain.
@@ -256,8 +264,8 @@ chain_argument = stack(
     bundle(
         "location",
         ChainLocation,
-        ("given", "tls_ca", "tls_certificate", "tls_key", "release"),
-        argument("given", ANY_PATH, required=False),
+        ("path_argument", "tls_ca", "tls_certificate", "tls_key", "release"),
+        argument("path_argument", ANY_PATH, required=False),
         allow_rule_option,
         option("--tls-ca", FILE, "PEM file of the certificate authority", section=_TLS),
         option("--tls-certificate", FILE, "PEM file of your certificate", section=_TLS),

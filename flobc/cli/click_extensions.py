@@ -48,8 +48,8 @@ class ParamType(click.ParamType):  # type: ignore[type-arg]
         if ctx.resilient_parsing:  # shell completion reads unfinished lines
             return value
         if isinstance(param, click.Option) and value.startswith("--"):  # click took the next option for the value
-            raise UsageError(f"{_name(param)} needs a value; see: {ctx.command_path} --help")
-        return self.value_type.read(_name(param), value)
+            raise UsageError(f"{_get_display_name(param)} needs a value; see: {ctx.command_path} --help")
+        return self.value_type.read(_get_display_name(param), value)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
         """Complete a choice, or else let the shell complete a path."""
@@ -58,7 +58,7 @@ class ParamType(click.ParamType):  # type: ignore[type-arg]
         return [CompletionItem(incomplete, type="dir" if self.name == "DIR" else "file")]
 
 
-def _name(param: click.Parameter) -> str:
+def _get_display_name(param: click.Parameter) -> str:
     return max(param.opts, key=len) if isinstance(param, click.Option) else param.type.name
 
 
@@ -179,21 +179,21 @@ class Command(click.Command):
             return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the common options, or all options by section."""
-        options = {item.opts[0]: item for item in self.params if isinstance(item, Option)}
+        """Write the options into the help: only the common ones for ``--help``, or else all of them by section."""
+        options = {parameter.opts[0]: parameter for parameter in self.params if isinstance(parameter, Option)}
         sections: dict[str, list[Option]] = {}
-        is_short = self.common and not ctx.meta.get(_SHOWS_ALL)
-        if is_short:
+        shows_only_common = self.common and not ctx.meta.get(_SHOWS_ALL)
+        if shows_only_common:
             sections["common options"] = [options[name] for name in self.common]
         else:
-            for item in options.values():
-                sections.setdefault(item.section, []).append(item)
+            for parameter in options.values():
+                sections.setdefault(parameter.section, []).append(parameter)
 
-        for heading, items in sections.items():
+        for heading, section_options in sections.items():
             with formatter.section(heading[0].upper() + heading[1:]):
-                records = (item.get_help_record(ctx) for item in items)
+                records = (parameter.get_help_record(ctx) for parameter in section_options)
                 formatter.write_dl([record for record in records if record is not None], _HELP_COLUMN)
-        if is_short:
+        if shows_only_common:
             formatter.write_paragraph()
             formatter.write_text(
                 f"{ctx.command_path} --help-all shows {len(options) - len(self.common)} more options, such as the "
@@ -219,22 +219,26 @@ def command(name: str | None = None, **settings: Any) -> Callable[[Function], Co
 
 
 def explain(error: click.UsageError, ctx: click.Context) -> str:
-    """Return one of click's errors as one sentence."""
+    """Return one of click's usage errors as one sentence that points to the command's help."""
     program = ctx.command_path
-    options = {name: item for item in ctx.command.get_params(ctx) for name in (*item.opts, *item.secondary_opts)}
+    options = {
+        name: parameter
+        for parameter in ctx.command.get_params(ctx)
+        for name in (*parameter.opts, *parameter.secondary_opts)
+    }
     if isinstance(error, click.NoSuchOption):
         name = error.option_name
         if isinstance(ctx.command, Command) and name in ctx.command.refused:
             return f"{program} takes no {name}, because {ctx.command.refused[name]}."
-        near = suggest(name, [known for known in options if known.startswith("--")])
-        return f"There is no option {name!r}{near} See: {program} --help"
+        suggestion = suggest(name, [option_name for option_name in options if option_name.startswith("--")])
+        return f"There is no option {name!r}{suggestion} See: {program} --help"
 
     problem = error.format_message().rstrip(".")
     if isinstance(error, click.BadOptionUsage) and error.option_name in options:
         is_flag = getattr(options[error.option_name], "is_flag", False)
         problem = f"{error.option_name} {'takes no value' if is_flag else 'needs a value'}"
     elif isinstance(error, click.MissingParameter) and error.param is not None:
-        problem = f"{program} needs {_name(error.param)}"
+        problem = f"{program} needs {_get_display_name(error.param)}"
     return f"{problem}; see: {program} --help"
 
 
@@ -339,8 +343,8 @@ def _find_commands(group: Group, ctx: click.Context, name: str) -> Iterator[tupl
             yield (word,)
             continue
         try:
-            inner = group.get_command(ctx, word)
+            subcommand = group.get_command(ctx, word)
         except ImportError:  # this command needs a missing extra
             continue
-        if isinstance(inner, Group):
-            yield from ((word, *words) for words in _find_commands(inner, ctx, name))
+        if isinstance(subcommand, Group):
+            yield from ((word, *words) for words in _find_commands(subcommand, ctx, name))

@@ -11,8 +11,8 @@ from flobc.text.formatting import show_count
 
 _SERIAL = re.compile(r"[0-9a-f]{8,}|(?<![^/])[0-9a-f]{2}(?=/)|[0-9]+")
 """The parts of a path that only count files: digests, Git's folders for them, and numbers."""
-_LISTED = 2
-"""More files that differ only in such parts are shown as one pattern, because a run has thousands of payloads."""
+_MAX_LISTED_FILES = 2
+"""If more files differ only in their numbers, one pattern stands for them, because a run has thousands of payloads."""
 
 
 def show_verdict(kind: str, files: Inventory, root: str = "") -> Iterator[tuple[str, str]]:
@@ -20,6 +20,7 @@ def show_verdict(kind: str, files: Inventory, root: str = "") -> Iterator[tuple[
     yield "verified", "yes"
     yield "checked as", f"{kind}; {show_count(files.proven, 'file')} proven" if files.proven else kind
 
+    # Group the unchecked files by their pattern and by the part of them that is not proven (empty: the whole file).
     groups: dict[tuple[str, str], list[str]] = defaultdict(list)
     for path, part in files.unchecked.items():
         name = path.removeprefix(root)
@@ -27,7 +28,7 @@ def show_verdict(kind: str, files: Inventory, root: str = "") -> Iterator[tuple[
 
     shown = []
     for (pattern, part), names in groups.items():
-        texts = [f"{len(names)} files {_quote(pattern)}"] if len(names) > _LISTED else map(_quote, names)
+        texts = [f"{len(names)} files {_quote(pattern)}"] if len(names) > _MAX_LISTED_FILES else map(_quote, names)
         shown += [f"{text} ({part})" if part else text for text in texts]
     if shown:
         yield "not checked", ", ".join(shown)

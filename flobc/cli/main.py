@@ -51,8 +51,8 @@ EXIT_USAGE = 2
 EXIT_VERIFICATION = 3
 EXIT_STOPPED = 4
 EXIT_BROKEN_PIPE = 141
-RESTORE = " (The stored data was changed or damaged; restore it from a copy or an export and verify again.)"
-_COLLECT_AFTER = 100_000
+RESTORE_ADVICE = " (The stored data was changed or damaged; restore it from a copy or an export and verify again.)"
+_GC_THRESHOLD = 100_000
 
 
 class Interrupted(KeyboardInterrupt):
@@ -64,7 +64,7 @@ class Interrupted(KeyboardInterrupt):
 
 
 @dataclass
-class Stop:
+class StopSignal:
     """The signal that asked this process to stop, if any."""
 
     number: int | None = None
@@ -76,7 +76,7 @@ class Stop:
 
 
 @contextmanager
-def stoppable() -> Iterator[Stop]:
+def stoppable() -> Iterator[StopSignal]:
     """Context manager: the first SIGINT, SIGTERM or SIGHUP raises Interrupted in the ``with`` block.
 
     The second signal ends the process. SIGHUP means that the terminal was closed. Processes started with ``nohup``
@@ -85,13 +85,13 @@ def stoppable() -> Iterator[Stop]:
     A run's directory stays consistent whenever the signal comes: each record is appended to the log in one write, and
     other files are replaced atomically.
     """
-    stop = Stop()
+    stop = StopSignal()
     # Check now, because isatty() returns False after the terminal is gone.
     terminals = [stream for stream in (sys.stdout, sys.stderr) if stream.isatty()]
 
     def handle(number: int, frame: FrameType | None) -> None:
         del frame
-        if stop.number is not None:
+        if stop.number is not None:  # this is the second signal
             os._exit(stop.exit_code)
         stop.number = number
         if number == signal.SIGHUP:
@@ -100,14 +100,17 @@ def stoppable() -> Iterator[Stop]:
             print("\nstopping; press Ctrl-C again to stop at once", file=sys.stderr, flush=True)
         raise Interrupted
 
-    handled = [signal.SIGINT, signal.SIGTERM]
+    handled_signals = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
-        handled.append(signal.SIGHUP)
-    before = {number: signal.signal(number, handle) for number in handled}
+        handled_signals.append(signal.SIGHUP)
+    previous_handlers = {}
+    for number in handled_signals:
+        previous_handlers[number] = signal.signal(number, handle)
+
     try:
         yield stop
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
 
 
@@ -119,7 +122,10 @@ def redirect_to_null(terminals: Sequence[TextIO]) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Execute a command line and return the exit code. Without ``arguments``, this is the whole process."""
+    """Execute a command line and return the exit code.
+
+    Without ``arguments``, the command line is that of the process, and the garbage collector is tuned for the command.
+    """
     if arguments is None:
         spare_collector()
 
@@ -140,11 +146,11 @@ def spare_collector() -> None:
     Imports create hundreds of thousands of objects that stay. If a command uses torch, the collector would take 0.4 s
     to visit them again and again at the start, and 0.6 s at the end.
     """
-    gc.set_threshold(_COLLECT_AFTER)
+    gc.set_threshold(_GC_THRESHOLD)
     atexit.register(gc.freeze)
 
 
-def carry_out(arguments: Sequence[str], stop: Stop) -> int:
+def carry_out(arguments: Sequence[str], stop: StopSignal) -> int:
     """Parse and execute a command line; turn errors into one sentence and an exit code."""
     try:
         code = invoke(arguments)
@@ -199,7 +205,7 @@ def describe_verification_error(error: VerificationError) -> str:
     """Return the error, and for damaged data what to do, unless the error says so itself."""
     message = str(error)
     is_damage = not isinstance(error, IncompleteError) and "not the expected" not in message
-    return message + RESTORE if is_damage and "restore" not in message else message
+    return message + RESTORE_ADVICE if is_damage and "restore" not in message else message
 
 
 def describe_os_error(error: OSError) -> str:

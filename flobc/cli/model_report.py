@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flobc.study_proof.proof import StartedStudy
     from flobc.study_proof.records import Status
 
-_LISTED = 12
+_MAX_LISTED = 12
 """Longer lists are cut, so that the answer fits on a screen. With --json, they are complete."""
 
 
@@ -31,7 +31,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
     """Return the report as JSON data."""
     history = report.history
     trainers = [
-        {"key": key.hex(), "name": _name(report, key), "rounds": rounds}
+        {"key": key.hex(), "name": _get_trainer_name(report, key), "rounds": rounds}
         for key, rounds in sorted(history.trained.items())
     ]
 
@@ -92,18 +92,19 @@ def list_model_warnings(report: ModelReport) -> Iterator[str]:
     tensors = report.tensors
     if tensors.absent:
         names = _join(tensors.absent)
-        if len(tensors.absent) > _LISTED:
+        if len(tensors.absent) > _MAX_LISTED:
             names = f"{len(tensors.absent)}, so its base model is not checked"
         yield f"The folder lacks frozen tensors of the chain's model: {names}."
 
     if tensors.by_value:
         yield f"Of tied or renamed tensors, the values are proved but not the names: {_join(tensors.by_value)}."
 
-    if lacking := report.height - len(report.history.heights):
-        yield f"The folder lacks {describe_span(range(1, lacking + 1))}, so it does not prove who trained there."
+    if num_missing_blocks := report.height - len(report.history.heights):
+        missing_blocks = describe_span(range(1, num_missing_blocks + 1))
+        yield f"The folder lacks {missing_blocks}, so it does not prove who trained there."
 
 
-def _name(report: ModelReport, key: bytes) -> str:
+def _get_trainer_name(report: ModelReport, key: bytes) -> str:
     return report.genesis.names.get(key) or short_id(key)
 
 
@@ -157,7 +158,7 @@ def print_site_table(table: SiteTable | None) -> None:
 
 def print_site_measurements(table: SiteTable) -> None:
     """Print the table of sites and its meaning. Of many sites, print those first that stand out."""
-    shown = sorted(table.rows, key=lambda row: not row.remark)[:_LISTED]
+    shown = sorted(table.rows, key=lambda row: not row.remark)[:_MAX_LISTED]
     print()
     print_table(*list_cells(replace(table, rows=tuple(shown))))
     if len(shown) < len(table.rows):
@@ -176,8 +177,8 @@ def _show_privacy(report: ModelReport) -> str:
 
 
 def _join(names: Sequence[str]) -> str:
-    rest = f" and {len(names) - _LISTED} more" if len(names) > _LISTED else ""
-    return ", ".join(map(_escape, names[:_LISTED])) + rest
+    rest = f" and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else ""
+    return ", ".join(map(_escape, names[:_MAX_LISTED])) + rest
 
 
 def _escape(text: str) -> str:

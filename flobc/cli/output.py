@@ -69,6 +69,7 @@ class Console:
 
 
 def _print_for_people(shown: str | Fields | None, table: Table | None) -> None:
+    """Print a text or pairs of names and values, and then a table. Either may be None."""
     if isinstance(shown, str):
         print(shown, flush=True)
     elif shown is not None:

@@ -82,17 +82,18 @@ class PlainProgress(Observer):
 
 
 def describe_round(report: RoundReport, test: TestReport | None) -> str:
-    """Return a round as one line."""
+    """Return a round as one line. ``test`` has the results of its model, or is None if it has not been tested yet."""
     values = {} if test is None else test.metrics or test.values
-    shown = ", ".join(f"{name} {value:.4f}" for name, value in values.items()) or "pending"
+    test_results = ", ".join(f"{name} {value:.4f}" for name, value in values.items()) or "pending"
 
     block = report.block
+    # The line mentions the backstop only if it has intervened in this round.
     level = Backstop[block.backstop.upper()]
     backstop = f"  backstop: {BACKSTOPS[level]}" if level else ""
     updates = f"{block.accepted} accepted, {block.num_rejected} rejected"
     if block.closing == "keys":
         updates = "masking keys recorded"
-    return f"round {block.height}/{report.rounds}  {updates}  test {shown}  {report.seconds:.1f} s{backstop}"
+    return f"round {block.height}/{report.rounds}  {updates}  test {test_results}  {report.seconds:.1f} s{backstop}"
 
 
 def describe_trainer(index: int, name: str, trainer: TrainerSummary, attack: str | None) -> dict[str, Any]:
@@ -115,19 +116,19 @@ def list_trainer_cells(name: str, trainer: TrainerSummary, attack: str | None) -
     return name, short_id(trainer.key), *shares, trainer.last_outcome, attack or "-"
 
 
-def describe_opening(settings: ResolvedSettings, place: str, moved: Path | None, what: str = "") -> str:
+def describe_opening(settings: ResolvedSettings, place: str, moved: Path | None, prefix: str = "") -> str:
     """Return the first line of a run.
 
     Args:
         settings: The run's settings.
         place: Words that say where the run is stored.
         moved: The new path of an older run that was in its directory, if any.
-        what: Words before the numbers of nodes, such as ``a simulation of``, with a space at their end.
+        prefix: Words before the numbers of nodes, such as ``a simulation of``, with a space at their end.
     """
     aside = f" (the previous run is now in {moved})" if moved else ""
     counts = ("trainer", settings.trainers), ("validator", settings.validators), ("round", settings.rounds)
     counted = ", ".join(show_count(count, name) for name, count in counts)
-    return f"{settings.task}: {what}{counted}, seed {settings.seed}, {place}{aside}"
+    return f"{settings.task}: {prefix}{counted}, seed {settings.seed}, {place}{aside}"
 
 
 class TrialProgress(TrialObserver):
@@ -226,17 +227,17 @@ def build_table(
     for title in TRAINER_TITLES:
         table.add_column(title, justify="right" if title in ("trust", "weight", "score") else "left")
 
-    shown = list(trainers)
+    shown_indices = list(trainers)
     if len(trainers) > MAX_ROWS:
-        shown = sorted(trainers, key=lambda index: (-trainers[index].trust_share, index))[:MAX_ROWS]
+        shown_indices = sorted(trainers, key=lambda index: (-trainers[index].trust_share, index))[:MAX_ROWS]
 
-    for index in shown:
+    for index in shown_indices:
         trainer = trainers[index]
         name = names.get(trainer.key, str(index))  # ``names`` lacks trainers that joined during the run
         style = {"accepted": "", "none": "dim"}.get(trainer.last_outcome, "red")
         table.add_row(*list_trainer_cells(name, trainer, attacks.get(index)), style=style)
-    if len(shown) < len(trainers):
-        table.add_row(Text(f"... and {len(trainers) - len(shown)} more", style="dim"))
+    if len(shown_indices) < len(trainers):
+        table.add_row(Text(f"... and {len(trainers) - len(shown_indices)} more", style="dim"))
     return table
 
 
@@ -322,16 +323,18 @@ class LiveWatch:
         return head
 
     def _describe_pace(self) -> str:
-        seen_s = self._seen_s
+        """Return the rate of rounds and the age of the newest block, from the blocks that arrived while watching."""
+        arrival_times_s = self._seen_s
         rate = "-"
         age = "from before"
-        if seen_s:
-            age = f"{time.monotonic() - seen_s[-1]:.0f} s ago"
-            if seen_s[-1] > seen_s[0]:
-                rate = f"{60 * (len(seen_s) - 1) / (seen_s[-1] - seen_s[0]):.1f}"
+        if arrival_times_s:
+            age = f"{time.monotonic() - arrival_times_s[-1]:.0f} s ago"
+            if arrival_times_s[-1] > arrival_times_s[0]:
+                rate = f"{60 * (len(arrival_times_s) - 1) / (arrival_times_s[-1] - arrival_times_s[0]):.1f}"
         return f"{rate} rounds a minute, newest {age}"
 
     def _list_curves(self) -> dict[str, Sequence[float | None]]:
+        """Return the recent values of each validation and test metric, by the title of its curve."""
         curves: dict[str, Sequence[float | None]] = {}
         if metric_name := self._blocks[-1]["metric_name"]:
             curves[f"validation {metric_name}"] = [block["metric"] for block in self._blocks]
@@ -351,49 +354,50 @@ class LiveWatch:
         return table
 
     def _draw_trainers(self) -> Table:
+        """Return a table of the trainers with the most updates in the recent blocks, with their outcomes and scores."""
         table = Table(box=None, pad_edge=False, header_style="bold")
         for title in ("trainer", "accepted", "rejected", "last score", "outcome", "scores"):
             table.add_column(title, no_wrap=True, overflow="ellipsis")
 
-        trainers: dict[str, list[dict[str, Any]]] = {}
+        decisions_by_trainer: dict[str, list[dict[str, Any]]] = {}
         for block in self._blocks:
             for decision in (*block["accepted"], *block["rejected"]):
-                trainers.setdefault(decision["trainer"], []).append(decision)
+                decisions_by_trainer.setdefault(decision["trainer"], []).append(decision)
 
-        for key in sorted(trainers, key=lambda key: (-len(trainers[key]), key))[:MAX_TRAINERS]:
-            decided = trainers[key]
-            accepted = sum(item["reason"] == "accepted" for item in decided)
-            last = decided[-1]
-            scores = draw_line([item["score"] for item in decided], SCORE_WIDTH, self._bars)
+        for key in sorted(decisions_by_trainer, key=lambda key: (-len(decisions_by_trainer[key]), key))[:MAX_TRAINERS]:
+            decisions = decisions_by_trainer[key]
+            num_accepted = sum(item["reason"] == "accepted" for item in decisions)
+            last_decision = decisions[-1]
+            scores = draw_line([item["score"] for item in decisions], SCORE_WIDTH, self._bars)
             row = (
-                last.get("trainer_name", key[:8]),
-                str(accepted),
-                str(len(decided) - accepted),
-                show_share(last["score"]),
-                last["reason"],
+                last_decision.get("trainer_name", key[:8]),
+                str(num_accepted),
+                str(len(decisions) - num_accepted),
+                show_share(last_decision["score"]),
+                last_decision["reason"],
                 scores,
             )
-            table.add_row(*row, style="" if last["reason"] == "accepted" else "red")
+            table.add_row(*row, style="" if last_decision["reason"] == "accepted" else "red")
 
-        if len(trainers) > MAX_TRAINERS:
-            table.add_row(Text(f"... and {len(trainers) - MAX_TRAINERS} more", style="dim"))
+        if len(decisions_by_trainer) > MAX_TRAINERS:
+            table.add_row(Text(f"... and {len(decisions_by_trainer) - MAX_TRAINERS} more", style="dim"))
         return table
 
 
 def draw_line(values: Sequence[float | None], width: int, bars: str = BARS) -> str:
     """Return the last values as a line of bars, one character for each value. A missing value is a space."""
-    shown = list(values)[-width:]
-    known = [value for value in shown if value is not None]
-    if not known:
-        return " " * len(shown)
+    last_values = list(values)[-width:]
+    numbers = [value for value in last_values if value is not None]
+    if not numbers:
+        return " " * len(last_values)
 
-    minimum = min(known)
-    span = max(known) - min(known)
-    top = len(bars) - 1
+    minimum = min(numbers)
+    span = max(numbers) - min(numbers)
+    highest_bar = len(bars) - 1
 
     def draw(value: float | None) -> str:
         if value is None:
             return " "
-        return bars[top // 2 if span == 0 else round(top * (value - minimum) / span)]
+        return bars[highest_bar // 2 if span == 0 else round(highest_bar * (value - minimum) / span)]
 
-    return "".join(map(draw, shown))
+    return "".join(map(draw, last_values))

@@ -25,8 +25,8 @@ class ReleaseLocation:
     context: str | None = None
 
     @cached_property
-    def found(self) -> Release:
-        """The release in its cluster, which is not asked yet.
+    def deployed(self) -> Release:
+        """The release in its cluster. Creating this object sends no request to the cluster.
 
         Raises:
             UsageError: If there is no usable kubeconfig.
@@ -44,7 +44,7 @@ class ReleaseLocation:
         Raises:
             FlobcError: If the release cannot be found.
         """
-        return self.name is not None and self.found.is_site
+        return self.name is not None and self.deployed.is_site
 
 
 def _locate(release_name: str | None, **access: str | None) -> ReleaseLocation:

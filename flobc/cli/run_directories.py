@@ -82,11 +82,16 @@ def check_folder(root: Path, flag: str) -> None:
     """
     if root.exists() and not root.is_dir():
         raise UsageError(f"{root} is a file, not a directory; choose another {flag}.")
-    above = next(path for path in (root, *root.parents) if path.exists())
-    if not above.is_dir():
-        raise UsageError(f"{above} is a file, so the directory {root} cannot be created; choose another {flag}.")
-    if not os.access(above, os.R_OK | os.W_OK | os.X_OK):
-        raise DataError(f"Cannot read and write in {above}; change its permissions or choose another {flag}.")
+
+    nearest_existing = next(path for path in (root, *root.parents) if path.exists())
+    if not nearest_existing.is_dir():
+        raise UsageError(
+            f"{nearest_existing} is a file, so the directory {root} cannot be created; choose another {flag}."
+        )
+    if not os.access(nearest_existing, os.R_OK | os.W_OK | os.X_OK):
+        raise DataError(
+            f"Cannot read and write in {nearest_existing}; change its permissions or choose another {flag}."
+        )
 
 
 def check_parent_folder(out: Path) -> None:

@@ -90,14 +90,14 @@ class RunPlan:
         settings: Its resolved parameters.
         task: Its model and data.
         root: Its directory, or None for the next free one in the default place.
-        aside: Whether ``root`` contains another run, which must be renamed first.
+        moves_old_run: Whether ``root`` contains another run, which must be renamed first.
         simulation: Its scenario, if it has one.
     """
 
     settings: ResolvedSettings
     task: Task
     root: Path | None
-    aside: bool = False
+    moves_old_run: bool = False
     simulation: SimulationSpec | None = None
 
 
@@ -111,26 +111,27 @@ def execute(
         pages: The explorer that shows the run, or None without ``--web``.
         compare_alone: Whether each site also trains alone afterwards.
         started_s: The monotonic time of the command's start.
-        console: Gets the progress and the results.
+        console: The output for the progress and the results.
     """
-    with prepare_directory(plan) as (root, moved):
+    with prepare_directory(plan) as (root, old_run_path):
         if pages is not None:
             pages.start(root)
             console.say(f"Open the run in a browser: {pages.address}")
 
-        result = train(plan, root, moved, console)
+        result = train(plan, root, old_run_path, console)
         check_chain(root, console)
 
-        alone = train_alone(result, console) if compare_alone else []
+        alone_results = train_alone(result, console) if compare_alone else []
         if result.site_tests:
-            save_site_tests(root, build_site_tests(result.state.height, result.site_tests, alone))
+            save_site_tests(root, build_site_tests(result.state.height, result.site_tests, alone_results))
         if result.masks:
             save_masks(root, SampleMasks(result.state.height, result.masks))
             console.say(f"{root / MASKS} holds {len(result.masks)} test images with their masks, which reports show.")
-        closing = report_results(result, root, compare_alone) if result.site_tests and not result.script_tests else []
+        has_results_page = result.site_tests and not result.script_tests
+        closing_sentences = write_results_page(result, root, compare_alone) if has_results_page else []
 
-        print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
-        for sentence in closing:
+        print_end(plan.settings, result, alone_results, time.monotonic() - started_s, console)
+        for sentence in closing_sentences:
             console.say(sentence)
         for sentence in list_warnings(result):
             console.warn(sentence)
@@ -140,13 +141,13 @@ def execute(
 
 def train(plan: RunPlan, root: Path, moved: Path | None, console: Console) -> RunResult:
     """Run the chain in ``root`` and show its progress. ``moved`` is the new path of an older run, if any."""
-    what = "a simulation of " if plan.simulation else ""
-    progress, display = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved, what))
-    collecting = reduced_garbage_collection() if plan.simulation else nullcontext()
+    prefix = "a simulation of " if plan.simulation else ""
+    progress, display = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved, prefix))
+    garbage_collection = reduced_garbage_collection() if plan.simulation else nullcontext()
 
     keep_freed_memory()
     try:
-        with display, collecting:
+        with display, garbage_collection:
             result = run_chain(
                 plan.settings,
                 plan.task,
@@ -182,7 +183,7 @@ def print_settings(given: Given, scenario: Path | None, root: Path | None, conso
 
 
 def train_alone(result: RunResult, console: Console) -> list[Row]:
-    """Return the results of each site alone, or warn that the data has no sites."""
+    """Let each site train on its own data alone, and return the results. If that cannot work, warn and return none."""
     if result.script_tests:
         console.warn("--compare-alone has no effect on a script; run it with python on each site's data instead.")
         return []
@@ -195,8 +196,11 @@ def train_alone(result: RunResult, console: Console) -> list[Row]:
     return result.sites_alone
 
 
-def report_results(result: RunResult, root: Path, compare_alone: bool) -> list[str]:
-    """Write the results page of a run with sites. Return its result and its path, or why there is none."""
+def write_results_page(result: RunResult, root: Path, compare_alone: bool) -> list[str]:
+    """Write the results page of a run whose data has sites, and return the sentences that end the run's output.
+
+    The sentences summarise the results and give the page's path, or say why no page could be written.
+    """
     remove_results(root)
     try:
         require_extras("results")
@@ -211,21 +215,27 @@ def report_results(result: RunResult, root: Path, compare_alone: bool) -> list[s
 
 
 def list_warnings(result: RunResult) -> list[str]:
-    """Return what to try if the run learnt nothing, and otherwise notices about its last rounds and its model."""
-    reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
+    """Return the warnings to print at the end of a run.
+
+    If updates were scored but none was accepted, the only warning says what to try. Otherwise, the warnings are the
+    notices about the last rounds and the advice about the model.
+    """
+    reasons = {decision.reason for block in result.blocks for decision in block.body.decisions if decision.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
         annotations = Annotations(result.names, sites=result.site_nodes)
         return [*list_sentences(result.list_notices(), annotations), *result.advice]
 
-    rate = "learning rate in the script" if has_capability(result.prepared.task, ProcessTask) else "--learning-rate"
+    rate_setting = (
+        "learning rate in the script" if has_capability(result.prepared.task, ProcessTask) else "--learning-rate"
+    )
     if not get_protection(result.state.params).validators_read_updates:
         return [
             "The model took no step, because each sum of masked updates made it worse or could not be unmasked. Try a "
-            f"lower {rate}. If a trainer sends garbage, the chain cannot tell which one it is."
+            f"lower {rate_setting}. If a trainer sends garbage, the chain cannot tell which one it is."
         ]
     return [
         "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
-        f"{rate}. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
+        f"{rate_setting}. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
         "use --scoring alone:metric=accuracy."
     ]
 
@@ -358,14 +368,15 @@ def list_round_cells(row: Row) -> tuple[str, ...]:
 
 def print_sites(result: RunResult, alone: Sequence[Row]) -> None:
     """Print the table of sites. Of many sites, print those that stand out or have the highest test loss."""
-    ranked = sorted(result.sites, key=lambda site: (not site.get("finding"), -site["loss"]))
-    hidden = {name for site in ranked[_MAX_SITES:] for name in (site["site"], f"{site['site']} alone")}
+    ranked_sites = sorted(result.sites, key=lambda site: (not site.get("finding"), -site["loss"]))
+    # A site can have two rows: one for the shared model, and one for the model that it trained alone.
+    hidden_rows = {name for site in ranked_sites[_MAX_SITES:] for name in (site["site"], f"{site['site']} alone")}
     tests = build_site_tests(result.state.height, result.site_tests, alone) if result.site_tests else None
     titles, rows = list_cells(result.site_table, tests)
 
-    print_table(titles, (row for row in rows if row[0] not in hidden))
-    if hidden:
-        print(f"... and {len(ranked) - _MAX_SITES} more sites; --json shows all")
+    print_table(titles, (row for row in rows if row[0] not in hidden_rows))
+    if hidden_rows:
+        print(f"... and {len(ranked_sites) - _MAX_SITES} more sites; --json shows all")
     print(f"\n{describe_cells(result.site_table, tests)}")
 
 
@@ -387,7 +398,7 @@ def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: 
         scenario: The file of ``--scenario``, if any.
         root: The directory of ``--dir``. Without it, the newest run is resumed if it is unfinished and fits.
         anew: Whether to start a new run even if one could be resumed.
-        console: Is told from where a run continues.
+        console: The output for the message that says from which height a run continues.
 
     Raises:
         UsageError: If the parameters are invalid or differ from the stored run's, or the directory is in use.
@@ -408,7 +419,7 @@ def build_plan(given: Given, scenario: Path | None, root: Path | None, *, anew: 
         validate_room(root)
     elif not anew:
         check_resumable(root, settings, console)
-    return RunPlan(settings, task, root, aside=exists and anew)
+    return RunPlan(settings, task, root, moves_old_run=exists and anew)
 
 
 def plan_scenario(simulation: SimulationSpec, root: Path | None, *, anew: bool) -> RunPlan:
@@ -418,14 +429,14 @@ def plan_scenario(simulation: SimulationSpec, root: Path | None, *, anew: bool) 
         UsageError: If the directory is in use, or holds a run that is not to be renamed.
         DataError: If it cannot be written.
     """
-    aside = anew and root is not None and is_run_directory(root)
+    moves_old_run = anew and root is not None and is_run_directory(root)
     if root is not None:
         check_run_directory(root)
         validate_unused(root)
-        if not aside:
+        if not moves_old_run:
             validate_no_run(root)
             validate_room(root)
-    return RunPlan(simulation.settings, simulation.task, root, aside, simulation)
+    return RunPlan(simulation.settings, simulation.task, root, moves_old_run, simulation)
 
 
 def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
@@ -447,25 +458,28 @@ def check_resumable(root: Path, settings: ResolvedSettings, console: Console) ->
         console.say(f"Resuming at height {height} of {settings.rounds}.")
 
 
-def find_unfinished(fresh: ResolvedSettings, task: Task, console: Console) -> Path | None:
-    """Return the newest run in the default directory, if it is unfinished and has the settings ``fresh``."""
-    runs = list_runs(fresh.task)
+def find_unfinished(new_settings: ResolvedSettings, task: Task, console: Console) -> Path | None:
+    """Return the directory of the task's newest run if that run can be resumed with ``new_settings``, or else None.
+
+    The run must be unfinished, have the same settings, not be a scenario, and not be in use by another process.
+    """
+    runs = list_runs(new_settings.task)
     if not runs:
         return None
     _, root = runs[-1]
     if (root / SCENARIO).exists() or not is_run_directory(root):
         return None
-    if find_holder(root) is not None or load_height(root) >= fresh.rounds:
+    if find_holder(root) is not None or load_height(root) >= new_settings.rounds:
         return None
 
     try:
         genesis = load_genesis(root)
-        stored = load_settings(root, genesis.params)
-        is_other = not is_same_run(stored, fresh, task, genesis.model)
+        stored_settings = load_settings(root, genesis.params)
+        has_other_settings = not is_same_run(stored_settings, new_settings, task, genesis.model)
     except DataError as error:
         console.warn(f"{error} A new run begins.")
         return None
-    if is_other:
+    if has_other_settings:
         return None
 
     console.say(f"Resuming the unfinished run in {root}; use --new to start another.")
@@ -480,7 +494,7 @@ def prepare_directory(plan: RunPlan) -> Iterator[tuple[Path, Path | None]]:
     """
     existed = plan.root is not None and plan.root.exists()
     root = plan.root or claim_run(plan.settings.task)
-    moved = move_aside(root) if plan.aside else None
+    moved = move_aside(root) if plan.moves_old_run else None
 
     try:
         yield root, moved
@@ -505,13 +519,13 @@ def describe_stop(settings: ResolvedSettings, root: Path) -> str:
     """Return a message that says where a run stopped and how to resume it."""
     if not is_run_directory(root):
         return "Stopped before the run began; no files are kept."
-    stopped = f"Stopped at height {load_height(root)} of {settings.rounds}"
+    opening = f"Stopped at height {load_height(root)} of {settings.rounds}"
     if (root / SCENARIO).exists():
         return (
-            f"{stopped}. The results so far are in {root}. A scenario cannot be resumed: repeat the command with --new "
+            f"{opening}. The results so far are in {root}. A scenario cannot be resumed: repeat the command with --new "
             "to start again."
         )
-    return f"{stopped}; continue with: flobc run --dir {root}"
+    return f"{opening}; continue with: flobc run --dir {root}"
 
 
 def check_chain(root: Path, console: Console) -> None:

@@ -85,7 +85,7 @@ class OwnData:
     start_from: Path | None
 
 
-_OWN = "your own data, without code"
+_OWN_DATA_SECTION = "your own data, without code"
 label_option = partial(option, "--label", NAME, "the column to predict")
 event_option = partial(option, "--event", text("a class", metavar="CLASS"), "the label's class that is the event")
 time_option = partial(option, "--time", NAME, "the column with the time to the event or censoring, for survival")
@@ -104,67 +104,83 @@ where_option = partial(
 )
 text_option = partial(option, "--text", NAME, "the column of free text, for a pretrained model")
 own_data_options = bundle(
-    "own",
+    "own_data",
     OwnData,
     [item.name for item in dataclasses.fields(OwnData)],
-    option("--data", PATH, "a table, chats, a folder with one file per party, or a folder of images", section=_OWN),
-    label_option(section=_OWN),
-    event_option(section=_OWN),
-    time_option(section=_OWN),
-    partition_by_option(section=_OWN),
-    group_by_option(section=_OWN),
-    split_by_option(section=_OWN),
-    drop_option(section=_OWN),
-    where_option(section=_OWN),
+    option(
+        "--data",
+        PATH,
+        "a table, chats, a folder with one file per party, or a folder of images",
+        section=_OWN_DATA_SECTION,
+    ),
+    label_option(section=_OWN_DATA_SECTION),
+    event_option(section=_OWN_DATA_SECTION),
+    time_option(section=_OWN_DATA_SECTION),
+    partition_by_option(section=_OWN_DATA_SECTION),
+    group_by_option(section=_OWN_DATA_SECTION),
+    split_by_option(section=_OWN_DATA_SECTION),
+    drop_option(section=_OWN_DATA_SECTION),
+    where_option(section=_OWN_DATA_SECTION),
     option(
         "--class-weight",
         text("weights of classes", metavar="WEIGHTS"),
         "balanced, or weights in the loss such as fraud=20",
-        section=_OWN,
+        section=_OWN_DATA_SECTION,
     ),
     option(
         "--model",
         text("a model", metavar="MODEL"),
         "mlp or linear; for images also cnn or resnet18; or a pretrained model: OWNER/NAME or a folder",
-        section=_OWN,
+        section=_OWN_DATA_SECTION,
     ),
-    text_option(section=_OWN),
+    text_option(section=_OWN_DATA_SECTION),
     option(
         "--tune",
         text("lora or all", metavar="lora|all"),
         "what to train of a pretrained model (default: lora); for chats also as lora:rank=16,base=4bit",
-        section=_OWN,
+        section=_OWN_DATA_SECTION,
     ),
-    option("--image-size", text("a size", metavar="PIXELS"), "width and height to scale images to", section=_OWN),
-    option("--schema", PATH, "the data dictionary, from flobc data describe; beside the data", section=_OWN),
-    option("--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN),
+    option(
+        "--image-size",
+        text("a size", metavar="PIXELS"),
+        "width and height to scale images to",
+        section=_OWN_DATA_SECTION,
+    ),
+    option(
+        "--schema", PATH, "the data dictionary, from flobc data describe; beside the data", section=_OWN_DATA_SECTION
+    ),
+    option(
+        "--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN_DATA_SECTION
+    ),
 )
-"""Gives a command ``own: OwnData``."""
+"""Gives a command ``own_data: OwnData``."""
 
 
-def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_study: bool = False) -> Given:
+def add_own_data(given: Given, own_data: OwnData, task_or_data: str | None = None, *, as_study: bool = False) -> Given:
     """Return ``given`` with the parameters that ``--data`` stands for.
 
     Args:
         given: The parameters that the user gave as options.
-        own: The values of ``--data`` and its companions.
-        what: A task or a path of data that the user gave without an option.
+        own_data: The values of ``--data`` and its companions.
+        task_or_data: A task or a path of data that the user gave without an option.
         as_study: Whether each group also gets its own validator, unless the user divides the data otherwise.
 
     Raises:
         UsageError: If options contradict each other.
         DataError: If the data cannot be read.
     """
-    data = own.data
-    if what is not None:
+    data = own_data.data
+    if task_or_data is not None:
         if "task" in given or data is not None:
-            raise UsageError(f"{what!r} and {'--data' if data else '--task'} both say what to train; give only one.")
-        data = find_data(what)
+            raise UsageError(
+                f"{task_or_data!r} and {'--data' if data else '--task'} both say what to train; give only one."
+            )
+        data = find_data(task_or_data)
         if data is None:
-            given = {**given, "task": what}
+            given = {**given, "task": task_or_data}
 
     if data is None:
-        for name, value in dataclasses.asdict(own).items():
+        for name, value in dataclasses.asdict(own_data).items():
             if value not in (None, ()):
                 raise UsageError(f"--{name.replace('_', '-')} needs your own data; name it with --data PATH.")
         return given
@@ -172,18 +188,18 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, as_stud
         if name in given:
             raise UsageError(f"--data already says what to train on; leave {PARAMETERS[name].flag} out.")
 
-    task = _fit_base(name_task(own, data), given.get("device"))
-    groups = count_groups(data, _build_data_options(task, own))
-    implied = _imply_partition(groups, given, as_study=as_study)
-    return {**implied, **given, "task": str(task), "data_dir": data.parent}
+    task = _choose_base_type(name_task(own_data, data), given.get("device"))
+    num_groups = count_groups(data, _build_data_options(task, own_data))
+    implied_defaults = _imply_partition(num_groups, given, as_study=as_study)
+    return {**implied_defaults, **given, "task": str(task), "data_dir": data.parent}
 
 
-def _build_data_options(task: TaskUri, own: OwnData) -> DataOptions:
+def _build_data_options(task: TaskUri, own_data: OwnData) -> DataOptions:
     """Return how the task will read the user's data."""
     options = DataOptions(
         label=task.label,
         partition_by=task.partition_by,
-        schema=own.schema,
+        schema=own_data.schema,
         group_by=task.group_by,
         split_by=task.split_by,
         drop=task.drop,
@@ -192,83 +208,101 @@ def _build_data_options(task: TaskUri, own: OwnData) -> DataOptions:
         time=task.time,
         text=task.text if is_pretrained(task.model) else None,
     )
-    if own.start_from is None:
+    if own_data.start_from is None:
         return options
-    return dataclasses.replace(options, encoding=read_exported_encoding(own.start_from))
+    return dataclasses.replace(options, encoding=read_exported_encoding(own_data.start_from))
 
 
-def _imply_partition(groups: int, given: Given, *, as_study: bool) -> dict[str, Any]:
-    """Return the defaults that give each of this many groups its own trainer, and perhaps its own validator."""
-    if not groups:
+def _imply_partition(num_groups: int, given: Given, *, as_study: bool) -> dict[str, Any]:
+    """Return the default parameters for data that has ``num_groups`` groups, such as hospitals.
+
+    Each group gets its own trainer, unless there are more than ``_MAX_TRAINERS`` groups. With ``as_study``, each group
+    also gets its own validator, unless the user's parameters in ``given`` divide the data in another way.
+    """
+    if not num_groups:
         return {}
-    if groups > _MAX_TRAINERS:
+    if num_groups > _MAX_TRAINERS:
         return {"partition": "groups"}
 
-    implied = {"partition": "groups", "trainers": groups}
-    is_by_site = all(given.get(name, value) == value for name, value in implied.items())
-    if as_study and groups > 1 and is_by_site and "validators" not in given:
-        implied["validator_partition"] = BY_SITE
-    return implied
+    defaults = {"partition": "groups", "trainers": num_groups}
+    # A group is one site only if the user has not chosen another partition or another number of trainers.
+    is_by_site = all(given.get(name, value) == value for name, value in defaults.items())
+    if as_study and num_groups > 1 and is_by_site and "validators" not in given:
+        defaults["validator_partition"] = BY_SITE
+    return defaults
 
 
-def _fit_base(task: TaskUri, device: str | None) -> TaskUri:
-    """Give a chat model for GPUs a base of bfloat16. It is part of the name, because all parties need the same."""
+def _choose_base_type(task: TaskUri, device: str | None) -> TaskUri:
+    """Return the task with ``base=bfloat16`` if it tunes a new chat model on a GPU and the user chose no base type.
+
+    The type of the frozen base model is part of the task's name, because all parties must use the same type.
+    """
     if not task.has_chats or not (device or "").startswith("cuda") or "base=" in task.tune or task.start_from:
         return task
     separator = "," if ":" in task.tune else ":"
     return dataclasses.replace(task, tune=f"{task.tune or TUNINGS[0]}{separator}base=bfloat16")
 
 
-def find_data(what: str) -> Path | None:
-    """Return the path if ``what`` is a file or folder of data, or None if it names a task."""
-    is_task = what.partition(":")[0] in (*shipped_names(), "flower", "script", "data")
-    if is_task or what.endswith(".py") or ".py:" in what:
+def find_data(task_or_data: str) -> Path | None:
+    """Return the path if the argument is a file or folder of data, or None if it names a task."""
+    is_task = task_or_data.partition(":")[0] in (*shipped_names(), "flower", "script", "data")
+    if is_task or task_or_data.endswith(".py") or ".py:" in task_or_data:
         return None
 
-    data = expand_path(what)
+    data = expand_path(task_or_data)
     if data.exists():
         return data
-    if data.suffix.lower() in (*TABLES, ".npz", CHAT_FILE) or "/" in what:
+    if data.suffix.lower() in (*TABLES, ".npz", CHAT_FILE) or "/" in task_or_data:
         raise UsageError(f"There is no file or folder {data}; check the path.")
     return None
 
 
-def name_task(own: OwnData, data: Path) -> TaskUri:
+def name_task(own_data: OwnData, data: Path) -> TaskUri:
     """Return the name of the task for the data.
 
     Raises:
         UsageError: If the data does not exist, or the schema is not beside it.
     """
     if not data.exists():
-        near = suggest(data.name, [item.name for item in data.parent.iterdir()] if data.parent.is_dir() else [])
-        raise UsageError(f"There is no file or folder {data}{near}")
-    schema = own.schema
+        suggestion = suggest(data.name, [item.name for item in data.parent.iterdir()] if data.parent.is_dir() else [])
+        raise UsageError(f"There is no file or folder {data}{suggestion}")
+    schema = own_data.schema
     if schema is not None and schema.parent != data.parent:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
 
-    chosen = {"schema": schema.name if schema else ""}
-    model = name_model(own.model or "", data.parent)
-    if own.start_from is not None:
-        known = read_exported_encoding(own.start_from)
-        model = model or known["model"]
-        chosen["tune"] = own.tune or known.get("tune", "")
-        chosen["start_from"] = own.start_from.name if own.start_from.parent == data.parent else str(own.start_from)
-    return dataclasses.replace(describe_task(own, data.name, model, data), **chosen)  # type: ignore[arg-type]
+    file_options = {"schema": schema.name if schema else ""}
+    model = name_model(own_data.model or "", data.parent)
+    if own_data.start_from is not None:
+        earlier_encoding = read_exported_encoding(own_data.start_from)
+        model = model or earlier_encoding["model"]
+        file_options["tune"] = own_data.tune or earlier_encoding.get("tune", "")
+        file_options["start_from"] = (
+            own_data.start_from.name if own_data.start_from.parent == data.parent else str(own_data.start_from)
+        )
+    return dataclasses.replace(describe_task(own_data, data.name, model, data), **file_options)  # type: ignore[arg-type]
 
 
-def describe_task(own: OwnData, path: str, model: str, sample: Path | None) -> TaskUri:
-    """Return the task with those options that name no files, for data like ``sample``.
+def describe_task(own_data: OwnData, path: str, model: str, sample: Path | None) -> TaskUri:
+    """Return the task for the user's data options, without ``--schema`` and ``--start-from``, which name files.
+
+    Args:
+        own_data: The values of ``--data`` and its companions.
+        path: The name of the data within the task's name.
+        model: The name of the model, or an empty text for the default.
+        sample: Local data that shows whether the task is about chats, or None if there is none.
 
     Raises:
-        UsageError: If they contradict each other.
+        UsageError: If the options contradict each other.
     """
     names = ("label", "event", "time", "partition_by", "group_by", "split_by", "class_weight", "text", "tune")
-    chosen = {name: getattr(own, name) or "" for name in names}
+    task_options = {name: getattr(own_data, name) or "" for name in names}
     if sample is not None and not path.lower().endswith(CHAT_FILE) and list_chat_files(sample):
-        chosen["kind"] = CHAT_KIND
-    return TaskUri(path, size=own.image_size or "", drop=own.drop, where=own.where, model=model, **chosen)
+        task_options["kind"] = CHAT_KIND
+    return TaskUri(
+        path, size=own_data.image_size or "", drop=own_data.drop, where=own_data.where, model=model, **task_options
+    )
 
 
 def name_model(model: str, directory: Path) -> str:

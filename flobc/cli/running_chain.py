@@ -133,10 +133,10 @@ def load_members(
     """Return the members that sign requests.
 
     Args:
-        chain: Without ``paths``, it must be a local system, whose directory has the keys.
+        chain: The running chain. Without ``paths``, it must be a local system, whose directory has the keys.
         paths: The key files that the user gave. They are taken as they are.
         trainer: The public key of the trainer to look for, or None for all validators in force.
-        state: Says which validators are in force.
+        state: The newest state, which lists the validators in force.
 
     Raises:
         UsageError: If there is no such key.
@@ -149,8 +149,8 @@ def load_members(
 
     role = "validator" if trainer is None else "trainer"
     identities = [load_key_file(path) for path in sorted((chain.root / "nodes").glob(f"{role}-*/key"))]
-    wanted = state.validators if trainer is None else (trainer,)
-    members = [key for key in identities if key.public_key in wanted]
+    wanted_keys = state.validators if trainer is None else (trainer,)
+    members = [identity for identity in identities if identity.public_key in wanted_keys]
     if not members:
         raise UsageError(f"There is no key of this {role} in {chain.root}; give its file with --key.")
     return members

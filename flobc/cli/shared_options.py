@@ -40,24 +40,24 @@ task_option = option(
     "--task",
     text("a task", metavar="TASK"),
     "the chain's task, to let its code run; not needed for your own runs",
-    "named",
+    "task_name",
 )
 data_dir_option = option("--data-dir", PATH, "directory of the data sets (also FLOBC_DATA_DIR)")
 force_option = flag("--force", "overwrite the file")
 range_options = stack(option("--from", HEIGHT, "first height", "first"), option("--to", HEIGHT, "last height", "last"))
 
 
-def match_sizes(trainers: Sequence[bytes], given: str | None) -> dict[bytes, int]:
+def match_sizes(trainers: Sequence[bytes], sizes_option: str | None) -> dict[bytes, int]:
     """Return the numbers of ``--sizes`` by the keys of ``--trainer``, or 0 for each.
 
     Raises:
         UsageError: If there is not one number for each key, or a key is repeated.
     """
-    if given in (None, NO_SIZES):
+    if sizes_option in (None, NO_SIZES):
         return dict.fromkeys(trainers, 0)
-    numbers = str(given).split(",")
-    if given == SHARD_SIZES or not len(numbers) == len(trainers) == len(set(trainers)):
+    numbers = str(sizes_option).split(",")
+    if sizes_option == SHARD_SIZES or not len(numbers) == len(trainers) == len(set(trainers)):
         raise UsageError(
-            f"--sizes {given} does not fit the keys; give one number for each --trainer, and each key once."
+            f"--sizes {sizes_option} does not fit the keys; give one number for each --trainer, and each key once."
         )
     return dict(zip(trainers, map(int, numbers), strict=True))

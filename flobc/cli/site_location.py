@@ -69,7 +69,7 @@ class SiteLocation:
 
         if self.directory is not None:
             raise UsageError("--dir and --release both name a site; give one of them.")
-        release = self.release.found
+        release = self.release.deployed
         if not release.is_site:
             status = f"flobc status {self.describe_options()}"
             raise UsageError(f"The {release} runs a chain, and is not a site; see it with: {status}")
@@ -169,17 +169,17 @@ def await_site(client: SiteClient, describe_wait: Callable[[Overview], str], say
 
     Args:
         client: The site's client.
-        describe_wait: Returns the reason to keep waiting, or an empty text.
-        say: Gets each reason once.
+        describe_wait: A function that returns the reason to keep waiting, or an empty text to stop.
+        say: A function that prints a reason. It is called once for each different reason.
 
     Raises:
         UsageError: If the site stops running meanwhile.
     """
     overview = read_overview(client)
-    reported = set()
+    reported_reasons = set()
     while reason := describe_wait(overview):
-        if reason not in reported and overview.is_running(int(time.time())):
-            reported.add(reason)
+        if reason not in reported_reasons and overview.is_running(int(time.time())):
+            reported_reasons.add(reason)
             say(reason)
         time.sleep(_POLL_S)
         overview = read_running(client)
@@ -214,9 +214,10 @@ def ask_site(client: SiteClient, request: Request) -> Overview:
             time.sleep(_POLL_S)
             overview = read_overview(client)
     except BaseException:
-        client.retract(queue, name)  # otherwise it could take effect days later
+        client.retract(queue, name)  # a request that stays in the queue could take effect days later
         raise
 
-    if refusal := overview.answers[queue][name]:
+    refusal = overview.answers[queue][name]  # empty if the site has carried out the request
+    if refusal:
         raise UsageError(f"{overview.name} refuses this, because {refusal.removesuffix('.')}.")
     return overview

@@ -90,6 +90,7 @@ def _read_terms(
     answer_within: int,
     **terms: Any,
 ) -> Terms:
+    """Return a study's terms from the command's options. ``answer_within`` is in milliseconds."""
     with explaining("The study cannot be proposed"):
         validate_names(name)
         validate_text("its purpose", terms["purpose"])
@@ -105,13 +106,13 @@ def _read_terms(
     )
 
 
-def _read_sizes(given: str | None) -> dict[str, int] | None:
+def _read_sizes(sizes_option: str | None) -> dict[str, int] | None:
     """Return the numbers of ``--sizes`` by site, or None for ``--sizes none``."""
-    if given == NO_SIZES:
+    if sizes_option == NO_SIZES:
         return None
-    if not given:
+    if not sizes_option:
         return {}
-    pairs = (item.partition("=") for item in given.split(","))
+    pairs = (item.partition("=") for item in sizes_option.split(","))
     return {site: whole(1, 10**15).read(f"The size of {site}", size) for site, _, size in pairs}
 
 
@@ -204,7 +205,7 @@ def propose(
     schema_is_public: bool,
     location: SiteLocation,
     given: Given,
-    own: OwnData,
+    own_data: OwnData,
     console: Console,
 ) -> None:
     """Propose the study NAME to the sites with its data set. It starts when they have answered.
@@ -215,27 +216,29 @@ def propose(
 
     With --rounds 0, the sites only describe their patients. With --start-from STUDY too, they validate its model.
     """
-    if schema_is_public and own.schema is None and own.start_from is None:
+    if schema_is_public and own_data.schema is None and own_data.start_from is None:
         raise UsageError("--schema-is-public has no effect without --schema; leave it out.")
     terms = dataclasses.replace(terms, is_training=rounds != 0)
     _validate_design(terms, given, is_series=leave_one_site_out)
-    _validate_task(task, own)
+    _validate_task(task, own_data)
     if rounds:
         given = {**given, "rounds": rounds}
 
     with location.open() as client:
         overview = read_running(client)
-        sample = find_sample(location.root, overview.datasets, terms.dataset, own.data, own.schema)
+        sample = find_sample(location.root, overview.datasets, terms.dataset, own_data.data, own_data.schema)
         sample = dataclasses.replace(sample, is_schema_public=schema_is_public)
-        # An earlier model says itself which kind of data it reads.
-        chosen = task or describe_task(own, terms.dataset, own.model or "", None if own.start_from else sample.path)
-        origin = None if own.start_from is None else _find_origin(client, overview, own.start_from)
+
+        # The sample shows which kind of data the task reads. With --start-from, the earlier model decides that.
+        sample_path = None if own_data.start_from else sample.path
+        study_task = task or describe_task(own_data, terms.dataset, own_data.model or "", sample_path)
+        origin = None if own_data.start_from is None else _find_origin(client, overview, own_data.start_from)
 
         version = overview.federation.newest
         if leave_one_site_out:
-            proposals = build_series(version, terms, chosen, given, sample, origin)
+            proposals = build_series(version, terms, study_task, given, sample, origin)
         else:
-            proposals = [build_proposal(version, terms, chosen, given, sample, origin)]
+            proposals = [build_proposal(version, terms, study_task, given, sample, origin)]
         _require_room(overview, terms.name, proposals)
 
         if dry_run:
@@ -253,7 +256,7 @@ def propose(
 
 
 def _publish(client: SiteClient, proposals: list[Proposal], console: Console) -> list[StudyView]:
-    """Let the site publish one or more proposals, and return its views of them. Of a single one, say the weights."""
+    """Let the site publish the proposals, and return its view of each. For a single study, print the sites' weights."""
     for proposal in proposals:
         overview = ask_site(client, proposal)
     views = [find_study(overview, proposal.name) for proposal in proposals]
@@ -265,10 +268,11 @@ def _publish(client: SiteClient, proposals: list[Proposal], console: Console) ->
 
 
 def _validate_design(terms: Terms, given: Given, *, is_series: bool) -> None:
+    """Refuse options that contradict a series of studies, or that have no effect in a study without training."""
     if is_series and terms.held_out:
         raise UsageError("--leave-one-site-out holds out each site in turn; leave out --hold-out.")
 
-    of_training = {
+    training_options = {
         "--leave-one-site-out": is_series,
         "--hold-out": terms.held_out,
         "--min-validators": terms.min_validators,
@@ -278,28 +282,31 @@ def _validate_design(terms: Terms, given: Given, *, is_series: bool) -> None:
         "--keep-updates": terms.keep_updates,
         **{PARAMETERS[name].flag: True for name in given if name != "seed"},
     }
-    for name, is_given in of_training.items():
+    for name, is_given in training_options.items():
         if is_given and not terms.is_training:
             raise UsageError(f"{name} has no effect, because nothing is trained with --rounds 0; leave one out.")
 
 
 def _require_room(overview: Overview, name: str, proposals: list[Proposal]) -> None:
-    """Check now what the board would refuse, so that no half of a series is published."""
-    for taken in dict.fromkeys((name, *(proposal.name for proposal in proposals))):
-        if any(view.stage != "cancelled" for view in overview.list_studies(taken)):
-            raise UsageError(f"There is already a study {taken}; choose another name.")
+    """Check that the studies' names are free, and that the site stays within its limit of open proposals.
 
-    waiting = sum(view.stage == "proposed" and view.proposer == overview.name for view in overview.studies)
-    if waiting + len(proposals) > MAX_OPEN_PROPOSALS:
+    The board checks the same, but one proposal at a time, so it could accept only a part of a series.
+    """
+    for study_name in dict.fromkeys((name, *(proposal.name for proposal in proposals))):
+        if any(view.stage != "cancelled" for view in overview.list_studies(study_name)):
+            raise UsageError(f"There is already a study {study_name}; choose another name.")
+
+    num_open_proposals = sum(view.stage == "proposed" and view.proposer == overview.name for view in overview.studies)
+    if num_open_proposals + len(proposals) > MAX_OPEN_PROPOSALS:
         raise UsageError(f"{overview.name} would have more than {MAX_OPEN_PROPOSALS} open proposals; stop some.")
 
 
-def _find_origin(client: SiteClient, overview: Overview, given: Path) -> Origin:
-    """Return the model in a folder, or else that of the study with this name."""
-    if given.exists():
-        return load_origin(given / MODEL if is_study_folder(given) else given, overview.federation.id)
+def _find_origin(client: SiteClient, overview: Overview, start_from: Path) -> Origin:
+    """Return the model that ``--start-from`` names: the one at this path, or else that of the study with this name."""
+    if start_from.exists():
+        return load_origin(start_from / MODEL if is_study_folder(start_from) else start_from, overview.federation.id)
 
-    view = find_study(overview, given.name)
+    view = find_study(overview, start_from.name)
     if not view.files:
         raise UsageError(f"{overview.name} has no model of {view.name}; propose this at a site that has finished it.")
     with tempfile.TemporaryDirectory() as folder:
@@ -308,6 +315,7 @@ def _find_origin(client: SiteClient, overview: Overview, given: Path) -> Origin:
 
 
 def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample, console: Console) -> None:
+    """Print what the first proposal would publish, and what this site would report about its patients."""
     proposal = proposals[0]
     content = describe_proposal(proposal)
     figures = preview_figures(proposal, sample) if overview.name in proposal.sites else None
@@ -332,19 +340,19 @@ def _print_dry_run(overview: Overview, proposals: list[Proposal], sample: Sample
     console.say("Nothing was published. Without --dry-run, all members and Kafka's operator can read the proposal.")
 
 
-def _validate_task(task: str | None, own: OwnData) -> None:
+def _validate_task(task: str | None, own_data: OwnData) -> None:
     """Check that the options for the user's data fit a study and its task."""
-    if own.data is not None and not own.data.exists():
-        raise UsageError(f"There is no file or folder {own.data}; check the path.")
-    if own.partition_by:
+    if own_data.data is not None and not own_data.data.exists():
+        raise UsageError(f"There is no file or folder {own_data.data}; check the path.")
+    if own_data.partition_by:
         raise UsageError("--partition-by has no effect, because each site has its own data; leave it out.")
-    if own.model and "/" in own.model and Path(own.model).expanduser().is_dir():
+    if own_data.model and "/" in own_data.model and Path(own_data.model).expanduser().is_dir():
         raise UsageError("A proposal carries no pretrained model; name one of the hub, or load your own in a TASK.")
-    if own.start_from and own.schema:
+    if own_data.start_from and own_data.schema:
         raise UsageError("The earlier model decides --schema; leave it out.")
 
     if task is None:
         return
-    for name, value in dataclasses.asdict(own).items():
+    for name, value in dataclasses.asdict(own_data).items():
         if name not in ("data", "start_from") and value not in (None, ()):
             raise UsageError(f"--{name.replace('_', '-')} has no effect on the task {task}; leave out one of the two.")

@@ -22,7 +22,7 @@ def find_coverage(path: Path | None, release: ReleaseLocation) -> DataCoverage |
     try:
         if path is not None:
             return find_system_coverage(path) if is_system_directory(path) else None
-        return None if release.name is None else find_release_coverage(release.found)
+        return None if release.name is None else find_release_coverage(release.deployed)
     except FlobcError as error:
         Console().warn(f"Training data without a trainer is not shown: {error}")
         return None

@@ -71,7 +71,7 @@ if TYPE_CHECKING:
 
 LAST_BLOCKS = 5
 """Number of existing blocks that ``flobc chain watch`` prints before new ones, if it does not use a live display."""
-_WIDTHS = (6, 9, 8, 8, 9, 8, 5, 16, 16)
+_COLUMN_WIDTHS = (6, 9, 8, 8, 9, 8, 5, 16, 16)
 _DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight", "explanation")
 _OUTCOMES = ("accepted", "rejected", "unused")
 EXIT_LATE = 1
@@ -85,32 +85,34 @@ def chain() -> None:
 @chain.command(example="chain blocks --height 3")
 @chain_argument
 @range_options
-@option("--height", HEIGHT, "one block, with every decision", "only")
-def blocks(location: ChainLocation, first: int | None, last: int | None, only: int | None, console: Console) -> None:
+@option("--height", HEIGHT, "one block, with every decision", "single_height")
+def blocks(
+    location: ChainLocation, first: int | None, last: int | None, single_height: int | None, console: Console
+) -> None:
     """Show a chain's blocks: as a table, or with --json as one object per line.
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
-    if only is not None and (first, last) != (None, None):
+    if single_height is not None and (first, last) != (None, None):
         raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
 
     reader = location.open_for_command()
-    if only is not None:
-        first = last = require_height(only, "--height", reader.height)
+    if single_height is not None:
+        first = last = require_height(single_height, "--height", reader.height)
     first, last = require_range(first, last, reader.height)
 
     annotations = read_annotations(reader)
-    stored = (read_certified_block(reader, height) for height in range(first, last + 1))
-    described = (describe_with_names(reader.genesis, block, annotations) for block in stored)
+    certified_blocks = (read_certified_block(reader, height) for height in range(first, last + 1))
+    descriptions = (describe_with_names(reader.genesis, block, annotations) for block in certified_blocks)
     if console.json:
-        for block in described:
+        for block in descriptions:
             print(json.dumps(block), flush=True)
         return
 
-    if only is not None:
-        print_block(next(described))
+    if single_height is not None:
+        print_block(next(descriptions))
     else:
-        print_table(list_block_titles(reader.genesis.metric_name), map(describe_row, described))
+        print_table(list_block_titles(reader.genesis.metric_name), map(describe_row, descriptions))
     console.say(BLOCK_LEGEND)
 
 
@@ -195,15 +197,17 @@ def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, c
 def _follow_with_names(
     reader: ChainReader, first: int, until: int | None, annotations: Annotations
 ) -> Iterator[dict[str, Any]]:
-    """Yield the blocks from ``first`` on as JSON data, and wait for new ones."""
-    looked_up: set[bytes] = set()
+    """Yield the blocks from height ``first`` to ``until`` as JSON data with trainers' names; wait for new blocks."""
+    looked_up_trainers: set[bytes] = set()
     for block in reader.follow_blocks(first):
-        # A trainer that joined after the start has its name only in a newer state. Each is looked up once.
-        unnamed = {decision.trainer for decision in block.body.decisions} - annotations.names.keys() - looked_up
-        if unnamed:
-            looked_up |= unnamed
-            with closing(reader.reopen()) as newest:
-                annotations = dataclasses.replace(annotations, names=read_names(newest))
+        # The name of a trainer that joined later is only in a newer state. Each trainer is looked up at most once.
+        unnamed_trainers = (
+            {decision.trainer for decision in block.body.decisions} - annotations.names.keys() - looked_up_trainers
+        )
+        if unnamed_trainers:
+            looked_up_trainers |= unnamed_trainers
+            with closing(reader.reopen()) as newest_reader:
+                annotations = dataclasses.replace(annotations, names=read_names(newest_reader))
 
         yield describe_with_names(reader.genesis, block, annotations)
         if until is not None and block.height >= until:
@@ -211,19 +215,23 @@ def _follow_with_names(
 
 
 def find_end(until: int | None, path: Path | None, height: int, rounds: int | None) -> int | None:
-    """Return the height after which ``flobc chain watch`` stops, or None.
+    """Return the height after which ``flobc chain watch`` stops, or None if it runs until Ctrl-C.
 
-    An export ends at its newest block, ``height``, and a study after its ``rounds``.
+    Args:
+        until: The value of ``--until``, if the user gave it.
+        path: The chain's directory or export, or None if ledgers serve the chain.
+        height: The chain's current height. An export ends there.
+        rounds: The number of rounds of the chain's study, if it has one.
     """
-    last = None
+    stored_end = None
     if path is not None:
-        last = height if path.is_file() else find_last_height(path)
-    return min(filter(None, (until, last, rounds)), default=None)
+        stored_end = height if path.is_file() else find_last_height(path)
+    return min(filter(None, (until, stored_end, rounds)), default=None)
 
 
 def print_row(cells: tuple[str, ...], titles: tuple[str, ...]) -> None:
     """Print a table row with fixed column widths, and flush it so that a pipe gets it at once."""
-    widths = [max(width, len(title)) for width, title in zip(_WIDTHS, titles, strict=True)]
+    widths = [max(width, len(title)) for width, title in zip(_COLUMN_WIDTHS, titles, strict=True)]
     print("  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True)).rstrip(), flush=True)
 
 
@@ -246,14 +254,14 @@ def contribution(
 
     if statement.missing and console.json:
         console.warn(describe_range(statement))
-    rows = [list_cells(item, annotations.get_name(item.trainer)) for item in statement.contributions]
-    shown = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
+    rows = [list_cells(entry, annotations.get_name(entry.trainer)) for entry in statement.contributions]
+    heading = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
     hint = (
         "Contributions are parts of the fall of the validators' loss; `flobc docs contribution` explains their limits."
     )
     names = {key.hex(): name for key, name in annotations.names.items()}
     data = describe_statement(statement) | {"names": names}
-    console.answer(data, shown, (TITLES, rows), hint)
+    console.answer(data, heading, (TITLES, rows), hint)
 
 
 @chain.command(example="chain report --out page")
@@ -273,12 +281,13 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
             "A report needs the chain's log, which ledgers do not have; use flobc explorer, or an archive."
         )
 
+    # The report shows the command that wrote it, so collect the arguments that name the chain.
     if root is None or location.release.name:
         name = str(location.release.name)
-        source = [location.given, "--release", name] if location.given else ["--release", name]
-        out = out or Path(f"{location.given or name}-report")
+        chain_arguments = [location.path_argument, "--release", name] if location.path_argument else ["--release", name]
+        out = out or Path(f"{location.path_argument or name}-report")
     else:
-        source = [root.name]
+        chain_arguments = [root.name]
         out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
@@ -286,7 +295,7 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     with closing(location.open_with_log()) as reader, show_steps("reading", console) as progress:
         facts = tuple(list_study_facts(reader, location.read_annotations(reader)))
         summary = dataclasses.replace(read_summary(reader, root, progress), study_facts=facts)
-    write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *source]))
+    write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", *chain_arguments]))
 
     last_test = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {
@@ -323,7 +332,7 @@ def export(
     """
     check_parent_folder(out)
     reader = attach_decryption_keys(location.open_for_command(with_log=True), key_file, secrets)
-    find_study(reader)  # an invalid proof is not passed on
+    find_study(reader)  # raises if the study's proof is invalid, so that such a proof is not exported
 
     with show_steps("exporting", console) as progress:
         try:
@@ -404,7 +413,8 @@ def open_source(location: ChainLocation, kafka: str | None, genesis_path: Path |
         DataError: If the chain or the genesis cannot be read.
         TransientError: If the ledgers or Kafka do not answer.
     """
-    if location.given is None and location.release.name is None:  # the newest run would end up in another's archive
+    # Other commands default to the newest run. Here, that run could end up in the archive of another chain.
+    if location.path_argument is None and location.release.name is None:
         raise UsageError("flobc chain archive needs PATH or --release; see: flobc chain archive --help")
     if not location.addresses:
         if kafka is not None or genesis_path is not None:

@@ -27,13 +27,13 @@ def check_rule(rule: str, kind: str, console: Console) -> None:
 
     This command is provisional: a minor release may change it.
     """
-    found = rule_check.check_rule(rule, kind)
+    result = rule_check.check_rule(rule, kind)
 
-    fields = [("rule", found.name)]
-    for trial in found.tried:
-        fields.append((trial, f"differs: {found.problems[trial]}" if trial in found.problems else "same"))
-    fields.append(("fingerprint", found.fingerprint))
-    console.answer(dataclasses.asdict(found), fields)
+    fields = [("rule", result.name)]
+    for trial in result.tried:
+        fields.append((trial, f"differs: {result.problems[trial]}" if trial in result.problems else "same"))
+    fields.append(("fingerprint", result.fingerprint))
+    console.answer(dataclasses.asdict(result), fields)
 
-    if found.problems:
+    if result.problems:
         raise FlobcError(f"The rule {rule} is not fit for validators on several machines; see `flobc docs plugins`.")

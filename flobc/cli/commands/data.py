@@ -80,6 +80,7 @@ def describe(
     PATH is a table, or a folder with one file per party.
     """
     require_unused(out, statistics)
+    # A user who asks only for statistics has one party's part of the data, to be merged with the other parts.
     is_partial = statistics is not None and out is None
     data_options = DataOptions(
         label=label or "",
@@ -101,29 +102,38 @@ def describe(
 def _describe_table(
     file: Path, data_options: DataOptions, out: Path | None, statistics: Path | None, console: Console
 ) -> None:
-    loaded = load_own(file, data_options)
-    warnings = [*describe_left_out(file), *loaded.warnings]
-    if loaded.training is None or loaded.rows is None:
-        raise UsageError(f"{file} is not a table; only tables need a schema.")
-    encoding = read_encoding(loaded.encoding, str(file))
+    """Print how each column of a table would be encoded, and write the files that the user asked for.
 
-    # Before any file is written, so that a refusal leaves none behind.
+    Args:
+        file: The table, or a folder with one table per party.
+        data_options: The user's options for reading the table.
+        out: The file for the schema, or None to write no schema.
+        statistics: The file for the statistics that may be shared with other parties, or None to write none.
+        console: The output for the description and for warnings.
+    """
+    table = load_own(file, data_options)
+    warnings = [*describe_left_out(file), *table.warnings]
+    if table.training is None or table.rows is None:
+        raise UsageError(f"{file} is not a table; only tables need a schema.")
+    encoding = read_encoding(table.encoding, str(file))
+
+    # Check this before writing anything, so that a refusal leaves no file behind.
     if statistics is not None:
-        require_frequent_codes(encoding, loaded.rows.whole, loaded.training)
+        require_frequent_codes(encoding, table.rows.whole, table.training)
 
     if out is not None:
-        write_json(out, loaded.encoding)
+        write_json(out, table.encoding)
         console.say(f"{out} has exact numbers and rare values; to describe private data to others, use --statistics.")
     if statistics is not None:
-        write_json(statistics, compute_statistics(loaded.training, encoding))
-        if rare := list_rare_classes(encoding, Persons(loaded.training, encoding)):
+        write_json(statistics, compute_statistics(table.training, encoding))
+        if rare_classes := list_rare_classes(encoding, Persons(table.training, encoding)):
             warnings.append(
-                f"{statistics} names classes of fewer than {FEWEST_PERSONS} persons ({', '.join(rare)}); merge or "
-                "remove them before you share it."
+                f"{statistics} names classes of fewer than {FEWEST_PERSONS} persons ({', '.join(rare_classes)}); "
+                "merge or remove them before you share it."
             )
 
-    description = {"notes": list(loaded.notes), "warnings": warnings, "schema": loaded.encoding}
-    console.answer(description, "\n".join(loaded.notes), build_column_table(encoding))
+    description = {"notes": list(table.notes), "warnings": warnings, "schema": table.encoding}
+    console.answer(description, "\n".join(table.notes), build_column_table(encoding))
     for warning in warnings:
         console.warn(warning)
 
@@ -180,17 +190,17 @@ def split(
     console: Console,
 ) -> None:
     """Split a table, chats, a .npz file or the training data of a task into one file per party."""
-    column = partition_by or ""
+    partition_column = partition_by or ""
     path = expand_path(source)
-    scheme = parse_scheme(partition or ("groups" if column else "iid"))
+    scheme = parse_scheme(partition or ("groups" if partition_column else "iid"))
 
     if path.suffix.lower() in (*TABLES, CHAT_FILE):
-        data_options = DataOptions(label, column, group_by=group_by or "")
+        data_options = DataOptions(label=label, partition_by=partition_column, group_by=group_by or "")
         split_file = split_table if path.suffix.lower() in TABLES else split_chats
         manifest = split_file(path, data_options, out, parties, scheme, seed)
-    elif column or group_by:
-        unfit = "--partition-by" if column else "--group-by"
-        raise UsageError(f"{path.name} has no columns with names, so leave {unfit} out.")
+    elif partition_column or group_by:
+        unusable_flag = "--partition-by" if partition_column else "--group-by"
+        raise UsageError(f"{path.name} has no columns with names, so leave {unusable_flag} out.")
     else:
         manifest = split_to_directory(read_source(source, label, data_dir), out, parties, scheme, seed)
 

@@ -68,10 +68,11 @@ def get_page_name(path: Path) -> str:
 
 
 def _split_sections(content: str) -> dict[str, str]:
-    """Return each section with its subsections, by the anchor that links use for it."""
+    """Return the text of each section of a Markdown page, with its subsections, by the anchor that links use for it."""
     headings = [match for match in _HEADING.finditer(content) if match["title"]]
     sections: dict[str, str] = {}
     for index, heading in enumerate(headings):
+        # A section ends at the next heading that is not deeper than its own, or else at the end of the page.
         ends = (later.start() for later in headings[index + 1 :] if len(later["level"]) <= len(heading["level"]))
         anchor = re.sub(r"[^\w -]", "", heading["title"].lower()).replace(" ", "-")
         sections.setdefault(anchor, content[heading.start() : next(ends, None)])
@@ -80,7 +81,7 @@ def _split_sections(content: str) -> dict[str, str]:
 
 def _describe_link(page: Path, link: re.Match[str]) -> str:
     """Return a link of a page as its label, followed by the command or the file that shows its target."""
-    if link["label"] is None:
+    if link["label"] is None:  # the pattern matched code, which stays as it is
         return link[0]
 
     target = Path(os.path.normpath(page.parent / (link["file"] or page.name)))  # resolve() would follow symbolic links

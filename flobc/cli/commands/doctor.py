@@ -51,8 +51,9 @@ def doctor(
     --dir and --release check all of a system or of a site. For single servers, add --genesis to check the chain's
     topics and validators too. The exit code is 1 if there is a problem.
     """
-    if not (root or release.name or kafka or redis or ledger) and Path(SECRETS).exists():
-        root = Path.cwd()  # as for the other commands of a site
+    has_target = bool(root or release.name or kafka or redis or ledger)
+    if not has_target and Path(SECRETS).exists():
+        root = Path.cwd()  # the working directory is a site, which the other commands also use by default
 
     results: Iterable[CheckResult]
     if release.name:
@@ -67,17 +68,23 @@ def doctor(
         target = read_target(root, kafka, redis, ledger, genesis_path)
         results = examine(dataclasses.replace(target, rounds=rounds or target.rounds))
 
-    # Each finding is printed at once, because a server that does not answer delays the next one.
+    _print_findings(results, console)
+
+
+def _print_findings(results: Iterable[CheckResult], console: Console) -> None:
+    """Print the results of the checks, and end the command with ``EXIT_PROBLEM`` if any of them is a problem."""
+    # Each finding is printed at once, because a server that does not answer delays the next finding.
     findings = []
     for finding in results:
         findings.append(finding)
-        if not console.json and not (console.quiet and finding.level == "ok"):
+        is_suppressed = console.quiet and finding.level == "ok"
+        if not console.json and not is_suppressed:
             print(describe(finding), flush=True)
 
-    problems = sum(finding.level == "problem" for finding in findings)
+    num_problems = sum(finding.level == "problem" for finding in findings)
     if console.json:
-        console.answer({"problems": problems, "findings": [dataclasses.asdict(finding) for finding in findings]})
-    if problems:
+        console.answer({"problems": num_problems, "findings": [dataclasses.asdict(finding) for finding in findings]})
+    if num_problems:
         raise click.exceptions.Exit(EXIT_PROBLEM)
 
 
@@ -85,8 +92,8 @@ def _examine_release(release: ReleaseLocation, rounds: int | None) -> Iterable[C
     from flobc.ops.release_doctor import check_site_pod, examine_release  # noqa: PLC0415 - optional package
 
     if not release.is_site:
-        return examine_release(release.found, rounds)
-    return list(check_site_pod(release.found)) or _examine_site(SiteLocation(None, release), rounds)
+        return examine_release(release.deployed, rounds)
+    return list(check_site_pod(release.deployed)) or _examine_site(SiteLocation(None, release), rounds)
 
 
 def _examine_site(location: SiteLocation, rounds: int | None) -> list[CheckResult]:
@@ -104,17 +111,17 @@ def read_target(
     Raises:
         UsageError: If none is named.
     """
-    given: dict[str, Any] = {
+    overrides: dict[str, Any] = {
         "kafka": kafka,
         "redis": redis,
         "ledgers": None if ledger is None else split_addresses(ledger),
         "genesis": None if genesis_path is None else read_genesis(genesis_path),
     }
-    if root is None and all(given[name] is None for name in ("kafka", "redis", "ledgers")):
+    if root is None and all(overrides[name] is None for name in ("kafka", "redis", "ledgers")):
         raise UsageError("flobc doctor needs something to check: --dir, --release, --kafka, --redis or --ledger.")
 
     target = DoctorTarget() if root is None else find_target(root)
-    return dataclasses.replace(target, **{name: value for name, value in given.items() if value is not None})
+    return dataclasses.replace(target, **{name: value for name, value in overrides.items() if value is not None})
 
 
 def describe(finding: CheckResult) -> str:

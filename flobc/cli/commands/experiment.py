@@ -79,7 +79,8 @@ def experiment(
     # Results of --quick stay apart from full results.
     folder = f"{experiment_file.name}-quick" if quick else experiment_file.name
     directory = out or get_data_home() / "experiments" / folder
-    options = RunOptions(overrides, only, workers or os.cpu_count() or 1, build_command(name, overrides, only))
+    num_workers = workers or os.cpu_count() or 1  # --workers 0 means all cores
+    options = RunOptions(overrides, only, num_workers, build_command(name, overrides, only))
     try:
         with open_trial_progress(console) as observer:
             summary = run_experiment(experiment_file, directory, options, observer=observer)

@@ -35,7 +35,7 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
     For a site's directory or release, this shows the steward's page. For a study's export, it shows the results.
     """
     require_extras("explorer")
-    is_stewards_page = location.given is None and location.release.is_site
+    is_stewards_page = location.path_argument is None and location.release.is_site
     if genesis_path is not None and (is_stewards_page or not location.addresses):
         raise UsageError(
             "--genesis is only for chains that ledgers serve. A directory or an export contains its genesis; leave "
@@ -63,6 +63,7 @@ def _show_site(location: SiteLocation, host: str, port: int, console: Console) -
 
 
 def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
+    """Verify a study's exported folder, and serve its results page until Ctrl-C."""
     from flobc.explorer.local_pages import serving_locally  # noqa: PLC0415 - loads the web's libraries
     from flobc.model_export.folder import CHAIN  # noqa: PLC0415
     from flobc.studies.page.results_page import render_results  # noqa: PLC0415
@@ -74,7 +75,9 @@ def _show_results(folder: Path, host: str, port: int, console: Console) -> None:
     with serving_locally(partial(find_result, render_results(results)), host, port) as address:
         console.say("The reports are signed by the federation that the page names; compare its id with a member's.")
         for chain in sorted(folder.rglob(CHAIN)):
-            if report.files.unchecked.get(chain.relative_to(folder).as_posix()) != "":  # anyone can add a file
+            # Anyone can add a file to the folder. An empty text means that no part of the file was verified.
+            unchecked_part = report.files.unchecked.get(chain.relative_to(folder).as_posix())
+            if unchecked_part != "":
                 console.say(f"See the training with: flobc explorer {chain}")
         _announce_and_wait(f"the results of {results.title}", address, console)
 
@@ -86,7 +89,9 @@ def _announce_and_wait(source: str, address: str, console: Console) -> None:
 
 
 def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
-    # An attacker who can change a release's ledgers can change its genesis too.
+    """Serve the explorer's pages for a chain until Ctrl-C."""
+    # The genesis is trusted unless it comes from ledgers that the user named only by their addresses. A release needs
+    # no --genesis, because an attacker who can change its ledgers can change its genesis too.
     is_trusted = genesis_path is not None or location.release.name is not None or not location.addresses
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     reader = location.watch(genesis)
@@ -99,7 +104,7 @@ def _show_chain(location: ChainLocation, genesis_path: Path | None, host: str, p
         console.warn("No ledger answers, so the pages will lack the chain's study, if it has one; start again later.")
         annotations = Annotations(reader.genesis.names) if location.path is None else find_annotations(location.path)
     if location.release.name is not None and location.addresses:
-        annotations = replace(annotations, experiment=location.release.found.describe_experiment())
+        annotations = replace(annotations, experiment=location.release.deployed.describe_experiment())
 
     server = WebServer(Explorer(reader, is_trusted=is_trusted, annotations=annotations))
     try:

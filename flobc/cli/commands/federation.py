@@ -62,31 +62,37 @@ def new(
     members = [load_document(Card, path) for path in cards]
     with explaining("The federation cannot be founded"):
         authority = "" if kafka_ca is None else _read_authority(kafka_ca)
-        made = build_federation_file(name, kafka, members, authority)
+        federation_file = build_federation_file(name, kafka, members, authority)
 
     if out.exists():
         raise UsageError(f"{out} exists already, and a federation is never overwritten; choose another --out.")
     with writing(out):
-        write_atomically(out, [encode_document(made)])
+        write_atomically(out, [encode_document(federation_file)])
 
-    names = [card.name for card in made.first.cards]
+    names = [card.name for card in federation_file.first.cards]
     if get_quorum(len(names)) == len(names):
         console.warn(
             "With fewer than four members, each change needs all of them. If one key is lost or stolen, no card can "
             "be replaced again. Back up each site's directory, or add members; a member needs no data set."
         )
 
-    sizes = "".join(f"The {title}: {shown}. " for title, shown in _show_sizes(made.first))
+    size_sentences = "".join(f"The {title}: {shown}. " for title, shown in _show_sizes(federation_file.first))
     hint = (
-        f"{sizes}Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the phone. Each "
-        f"checks the members and their sizes with: flobc federation show {out.name}   It approves them with: "
-        f"flobc site run DIR --federation {out.name} --id ID"
+        f"{size_sentences}Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the "
+        f"phone. Each checks the members and their sizes with: flobc federation show {out.name}   It approves them "
+        f"with: flobc site run DIR --federation {out.name} --id ID"
     )
-    data = {"file": str(out), "id": made.id.hex(), "members": names, "sizes": _list_sizes(made.first)}
-    console.answer(data, made.id.hex(), hint=hint)
+    data = {
+        "file": str(out),
+        "id": federation_file.id.hex(),
+        "members": names,
+        "sizes": _list_sizes(federation_file.first),
+    }
+    console.answer(data, federation_file.id.hex(), hint=hint)
 
 
 def _read_authority(path: Path) -> str:
+    """Return the PEM text of a certificate authority. Refuse a secret key, because all members get this text."""
     try:
         pem = path.read_text(encoding="ascii")
     except (OSError, ValueError) as error:
@@ -107,10 +113,10 @@ def show(file: Path | None, location: SiteLocation, console: Console) -> None:
     if file is not None:
         if location != SiteLocation(None, ReleaseLocation()):
             raise UsageError("A federation's file needs no site; give either the file, or --dir or --release.")
-        known = load_document(FederationFile, file)
+        federation_file = load_document(FederationFile, file)
         with explaining(f"{file.name} cannot be used", "ask the founder for a copy"):
-            validate_federation(known, known.id)
-        _print_federation(known, (), {}, console)
+            validate_federation(federation_file, federation_file.id)
+        _print_federation(federation_file, pending=(), members={}, console=console)
         return
 
     with location.open() as client:
@@ -134,12 +140,13 @@ def change(add: tuple[Path, ...], remove: tuple[str, ...], location: SiteLocatio
 
     cards = [load_document(Card, path) for path in add]
     with location.open() as client:
-        current = read_running(client).federation.newest
-        renewed = {card.name for card in cards} & {card.name for card in current.cards}
+        current_version = read_running(client).federation.newest
+        # A new card of an existing member replaces the old card, so the member is removed and added again.
+        renewed_names = {card.name for card in cards} & {card.name for card in current_version.cards}
         with explaining("The members cannot be changed"):
-            version = build_next_version(current, cards, {*remove, *renewed})
-        if version.cards == current.cards:
-            raise UsageError(f"{current.name} already has these cards, so nothing would change.")
+            version = build_next_version(current_version, cards, {*remove, *renewed_names})
+        if version.cards == current_version.cards:
+            raise UsageError(f"{current_version.name} already has these cards, so nothing would change.")
         _print_members(ask_site(client, version), console)
 
 
@@ -153,8 +160,10 @@ def approve(digest: str, location: SiteLocation, console: Console) -> None:
     Check each new size too, because it sets the weight of its site in all later studies.
     """
     with location.open() as client:
-        pending = (change.version for change in read_running(client).changes)
-        version = next((each for each in pending if compute_digest(each).hex().startswith(digest)), None)
+        pending_versions = (change.version for change in read_running(client).changes)
+        version = next(
+            (candidate for candidate in pending_versions if compute_digest(candidate).hex().startswith(digest)), None
+        )
         if version is None:
             raise UsageError(f"No change with the digest {digest} waits for approvals; see: flobc federation show")
         _print_members(ask_site(client, version), console)
@@ -165,14 +174,25 @@ def _print_members(overview: Overview, console: Console) -> None:
 
 
 def _print_federation(
-    known: FederationFile, pending: Iterable[PendingChange], members: Mapping[str, MemberPresence], console: Console
+    federation_file: FederationFile,
+    pending: Iterable[PendingChange],
+    members: Mapping[str, MemberPresence],
+    console: Console,
 ) -> None:
-    current = known.newest
-    changes = [_describe_change(current, item) for item in pending]
+    """Print the newest version of a federation, with its members and the changes that wait for approvals.
+
+    Args:
+        federation_file: The federation, with all its versions.
+        pending: The proposed changes that lack approvals.
+        members: The presence of each member, by name; empty if no site was asked.
+        console: The output.
+    """
+    current = federation_file.newest
+    changes = [_describe_change(current, pending_change) for pending_change in pending]
     data = {
         "name": current.name,
-        "id": known.id.hex(),
-        "version": len(known.versions),
+        "id": federation_file.id.hex(),
+        "version": len(federation_file.versions),
         "version_digest": compute_digest(current).hex(),
         "kafka": current.kafka,
         "members": [
@@ -189,9 +209,16 @@ def _print_federation(
     for name, member in members.items():
         presence = f"{member}, with {member.describe_release()}" if member.software else str(member)
         fields.append((f"site {name}", presence))
-    for item in changes:
-        approvals = f"approved by {', '.join(item['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
-        fields.append((f"change {item['digest'][:SHORT_DIGITS]}", f"{'; '.join(item['effects'])}; {approvals}"))
+    for pending_change in changes:
+        approvals = (
+            f"approved by {', '.join(pending_change['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
+        )
+        fields.append(
+            (
+                f"change {pending_change['digest'][:SHORT_DIGITS]}",
+                f"{'; '.join(pending_change['effects'])}; {approvals}",
+            )
+        )
 
     hint = "Approve a change with: flobc federation approve DIGEST" if changes else ""
     console.answer(data, fields, _build_table(current), hint)
@@ -219,7 +246,10 @@ def _build_table(version: FederationVersion) -> Table:
 
 
 def _describe_change(current: FederationVersion, change: PendingChange) -> dict[str, Any]:
-    """Return all that a version changes. Its author may be a dishonest member."""
+    """Return a proposed change of members as JSON data: its digest, its effects in words, and who has approved it.
+
+    Every difference from the ``current`` version is listed, because the proposer may be a dishonest member.
+    """
     version = change.version
     old_cards = {card.name: card for card in current.cards}
     new_names = {card.name for card in version.cards}
@@ -240,9 +270,9 @@ def _describe_change(current: FederationVersion, change: PendingChange) -> dict[
 
     old_sizes = _list_sizes(current)
     for name, sizes in _list_sizes(version).items():
-        before = old_sizes.get(name, {})
-        is_stated = any(sizes.values()) or any(before.values())
-        if is_stated and sizes != before:
+        previous_sizes = old_sizes.get(name, {})
+        has_sizes = any(sizes.values()) or any(previous_sizes.values())
+        if has_sizes and sizes != previous_sizes:
             effects.append(f"the sizes of {name} become {show_shares(sizes)}")
 
     return {"digest": compute_digest(version).hex(), "effects": effects, "approved_by": list(change.approvers)}

@@ -66,8 +66,10 @@ if TYPE_CHECKING:
     from flobc.learning.tasks.training_overlap import Training
 
 Height = int | Literal["best"] | None
-_NUMBER = whole(0)
-_HEIGHT = ValueType("H", f"{_NUMBER.expected}, or best", lambda text: text if text == "best" else _NUMBER.parse(text))
+_HEIGHT_NUMBER = whole(0)
+_HEIGHT = ValueType(
+    "H", f"{_HEIGHT_NUMBER.expected}, or best", lambda text: text if text == "best" else _HEIGHT_NUMBER.parse(text)
+)
 
 
 @click.group(cls=Group)
@@ -96,7 +98,7 @@ def export(
     wait_s: float,
     out: Path,
     height: Height,
-    named: str | None,
+    task_name: str | None,
     key_file: Path | None,
     secrets: Path | None,
     chain_id: bytes | None,
@@ -111,29 +113,31 @@ def export(
     task's code runs only with --task.
     """
     check_parent_folder(out)
-    if out.suffix and sign:
+    is_single_file = bool(out.suffix)
+    if is_single_file and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
 
-    if wait_s:
+    if wait_s:  # 0 without --wait
         wait_for_block(location, None if height == "best" else height, wait_s, console)
     reader = attach_decryption_keys(location.open_for_command(), key_file, secrets)
     require_chain_id(reader.genesis, chain_id)
-    height = choose_height(reader, height, location.path, console)
-    if height:
-        require_height(height, "--height", reader.height)
+    model_height = choose_height(reader, height, location.path, console)
+    if model_height:  # None is the newest model and 0 the first one, which both always exist
+        require_height(model_height, "--height", reader.height)
 
-    encoding = find_encoding_for_export(location.path, reader.genesis.model) if out.suffix else None
+    # If the run has stored how its data is encoded, a single file can be written without loading the task.
+    encoding = find_encoding_for_export(location.path, reader.genesis.model) if is_single_file else None
     if encoding is not None:
-        manifest = export_model(reader, out, height, force=force, encoding=encoding)
-    elif out.suffix:
-        task, _ = load_task_and_data(reader.genesis, location.path, named, console, with_test=False)
-        manifest = export_model(reader, out, height, force=force, task=task)
+        manifest = export_model(reader, out, model_height, force=force, encoding=encoding)
+    elif is_single_file:
+        task, _ = load_task_and_data(reader.genesis, location.path, task_name, console, with_test=False)
+        manifest = export_model(reader, out, model_height, force=force, task=task)
     else:
-        task, splits = load_task_and_data(reader.genesis, location.path, named, console, with_test=True)
+        task, splits = load_task_and_data(reader.genesis, location.path, task_name, console, with_test=True)
         manifest = export_folder(
             reader,
             out,
-            height,
+            model_height,
             task,
             key=sign,
             splits=splits,
@@ -141,13 +145,16 @@ def export(
             study_folder=location.find_study_folder(),
         )
 
-    size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
+    size = sum(file.stat().st_size for file in ([out] if is_single_file else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
 
 
 def choose_height(reader: ChainReader, height: Height, root: Path | None, console: Console) -> int | None:
-    """Return the height that ``--height`` means. The best model is that by a run's ``--monitor``, or else by loss."""
+    """Return the height that ``--height`` means, or None for the newest model.
+
+    For ``best``, a run's models are compared by the metric of its ``--monitor``, and those of other chains by loss.
+    """
     if height != "best":
         return height
 
@@ -168,18 +175,20 @@ def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, c
         UsageError: If the chain is not a running one.
         TransientError: If the block has not arrived after ``wait_s``.
     """
-    wanted = 1 if height is None else height
+    wanted_height = 1 if height is None else height
     if location.release.is_site or not (location.release.name or location.addresses):
         raise UsageError("--wait works only with a running chain; give its --release or the address of a ledger.")
-    console.say(f"Waiting for block {wanted} ...")
+    console.say(f"Waiting for block {wanted_height} ...")
 
     def require_block() -> None:
         with closing(location.open()) as reader:
-            reached = reader.height
-        if reached < wanted:
-            raise TransientError(f"the chain is at block {reached}; wait longer, or check it with flobc doctor.", 0.0)
+            current_height = reader.height
+        if current_height < wanted_height:
+            raise TransientError(
+                f"the chain is at block {current_height}; wait longer, or check it with flobc doctor.", 0.0
+            )
 
-    wait_until(require_block, f"block {wanted}", wait_s)
+    wait_until(require_block, f"block {wanted_height}", wait_s)
 
 
 def read_source(root: Path | None) -> DataSource | None:
@@ -191,56 +200,60 @@ def read_source(root: Path | None) -> DataSource | None:
 
 
 def load_task_and_data(
-    genesis: Genesis, root: Path | None, named: str | None, console: Console, *, with_test: bool
+    genesis: Genesis, root: Path | None, task_name: str | None, console: Console, *, with_test: bool
 ) -> tuple[Task | None, Splits | str]:
     """Return the chain's task, which provides the frozen tensors, and the data for the model's card.
 
     Args:
         genesis: Names the task and its code.
         root: The chain's directory or file, if it has one. Only a run on this machine has data.
-        named: The value of ``--task``, which allows the task's code to run.
-        console: Gets a warning if the export lacks something without the task.
+        task_name: The value of ``--task``, which allows the task's code to run.
+        console: The output for a warning if the export lacks something without the task.
         with_test: Whether to load the run's data.
 
     Returns:
-        The task, or None if it or the data that it needs is not available. And the data, or else the reason why it
-        cannot be used.
+        A pair. The first value is the task, or None if the task or the data that it needs is not available. The second
+        is the run's data, or a text that says why the model's card has no test results.
 
     Raises:
-        UsageError: If the user has ``named`` the task, but it is not available.
+        UsageError: If the user gave ``--task``, but the task is not available.
     """
     source = read_source(root)
     try:
-        require_named_task(genesis, root, named)
+        require_named_task(genesis, root, task_name)
         task = get_agreed_task(genesis.task, genesis.code, is_own=source is not None)
         restore_encoding(root, task)
         if has_capability(task, DataDependentTask):
             task.describe_with(source or DataSource(get_data_directory()))
 
         if task.name == genesis.name:
-            # First the data, because the task would otherwise load it once more to describe its model.
+            # Load the data before checking the model. Otherwise the task would load it twice.
             splits = _load_unchanged(root, task, source) if with_test and root and source else NO_TEST_SET
-            _describe_model(task)
+            _require_model_info(task)
             return task, splits
-        why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
+        failure_reason = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
     except (UsageError, ImportError) as error:
-        why = str(error)
+        failure_reason = str(error)
 
-    if named:
-        raise UsageError(why)
+    if task_name:
+        raise UsageError(failure_reason)
 
-    frozen = (tensor.name for tensor in genesis.model.tensors if tensor.kind == "frozen")
-    if any(not name.startswith(CONSTANT_PREFIX) for name in frozen):
+    frozen_names = (tensor.name for tensor in genesis.model.tensors if tensor.kind == "frozen")
+    if any(not name.startswith(CONSTANT_PREFIX) for name in frozen_names):
         console.warn(
-            f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
+            "The file lacks the model's frozen tensors, because the chain's task is not available here: "
+            f"{failure_reason}"
         )
     elif genesis.code:
-        console.warn(f"The export has only the chain's tensors, and no files of the model's library: {why}")
+        console.warn(f"The export has only the chain's tensors, and no files of the model's library: {failure_reason}")
     return None, "the chain's task was not available"
 
 
 def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
-    """Return a run's data, or why it cannot be used for results. The reason is published, so it names no files."""
+    """Return a run's data if it is unchanged since the run began, or else the reason why it cannot test the model.
+
+    The reason is published in the model's card, so it names no files.
+    """
     if has_capability(task, PartitionedTask):
         return "the task divides its data itself"
     try:
@@ -252,7 +265,7 @@ def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
     return splits
 
 
-def _describe_model(task: Task) -> None:
+def _require_model_info(task: Task) -> None:
     """Check that the task can provide its tensors."""
     try:
         task.model_info()
@@ -276,7 +289,7 @@ def evaluate(
     partition_by: str | None,
     height: Height,
     data_dir: Path | None,
-    named: str | None,
+    task_name: str | None,
     key_file: Path | None,
     secrets: Path | None,
     console: Console,
@@ -291,68 +304,109 @@ def evaluate(
     if partition_by and data is None:
         raise UsageError("--partition-by needs --data; name a table.")
 
-    given = location.path
-    if given is not None and (given.suffix == ".safetensors" or (given / "flobc.json").exists()):
-        if data is None or height is not None or named:
-            raise UsageError(f"{given.name} is one exported model, so it needs --data and takes no --height or --task.")
-        results = evaluate_export(given, data, partition_by or "", _read_training(given))
+    root = location.path
+    if root is not None and _is_exported_model(root):
+        if data is None or height is not None or task_name:
+            raise UsageError(f"{root.name} is one exported model, so it needs --data and takes no --height or --task.")
+        results = evaluate_export(root, data, partition_by or "", _read_training(root))
         print_results(results.rows, results.notes, console, results.test_rows)
         return
 
     reader = attach_decryption_keys(location.open_for_command(), key_file, secrets)
-    height = choose_height(reader, height, given, console)
+    model_height = choose_height(reader, height, root, console)
+    task, source = _load_task_and_source(reader.genesis, root, task_name, data_dir)
 
-    run_source = read_source(given)
-    source = run_source or DataSource(get_data_directory())
-    source = DataSource(data_dir or source.directory, source.seed)
-    require_named_task(reader.genesis, given, named)
-    task = get_agreed_task(reader.genesis.task, reader.genesis.code, is_own=run_source is not None)
-    restore_encoding(given, task)
+    if data is not None:
+        _evaluate_on_own_data(reader, model_height, task, data, partition_by=partition_by or "", console=console)
+        return
+
+    splits = _load_splits(reader.genesis, task, source)
+    print_results(measure_chain(reader, model_height, task, splits), notes=[], console=console)
+    if root is not None and has_changed(root, splits):
+        console.warn("This is not the data with which the run began, so the model may have trained on its test set.")
+
+
+def _is_exported_model(location: Path) -> bool:
+    """Return whether a path is a file or a folder that ``flobc model export`` wrote, and not a chain."""
+    return location.suffix == ".safetensors" or (location / "flobc.json").exists()
+
+
+def _load_task_and_source(
+    genesis: Genesis, root: Path | None, task_name: str | None, data_dir: Path | None
+) -> tuple[Task, DataSource]:
+    """Return a chain's task, and the source from which the task loads its data.
+
+    Args:
+        genesis: The chain's genesis, which names the task and its code.
+        root: The chain's directory or file, or None if ledgers serve the chain.
+        task_name: The value of ``--task``, which allows the task's code to run.
+        data_dir: The value of ``--data-dir``. It replaces the run's data directory, or the default one.
+    """
+    run_source = read_source(root)
+    default_source = run_source or DataSource(get_data_directory())
+    source = DataSource(data_dir or default_source.directory, default_source.seed)
+
+    require_named_task(genesis, root, task_name)
+    task = get_agreed_task(genesis.task, genesis.code, is_own=run_source is not None)
+    restore_encoding(root, task)
     if has_capability(task, DataDependentTask):
         task.describe_with(source)
+    return task, source
 
-    if data is None:
-        splits = _load_splits(reader.genesis, task, source)
-        print_results(measure_chain(reader, height, task, splits), [], console)
-        if given is not None and has_changed(given, splits):
-            console.warn(
-                "This is not the data with which the run began, so the model may have trained on its test set."
-            )
-        return
+
+def _evaluate_on_own_data(
+    reader: ChainReader, height: int | None, task: Task, data: Path, *, partition_by: str, console: Console
+) -> None:
+    """Export a chain's model to a temporary folder, measure it on the user's ``data``, and print the results.
+
+    A ``height`` of None means the newest model.
+    """
+    from flobc.learning.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
 
     if not has_capability(task, ExplainedTask):
         raise UsageError(f"The task {task.name} reads its data with its own code; use --data-dir instead of --data.")
+
     with tempfile.TemporaryDirectory() as folder:
-        if task.get_encoding().get("tune"):  # a file would not find a pretrained model that is beside the data
-            file = Path(folder, "model")
-            export_folder(reader, file, height, task)
+        # A fine-tuned model is exported as a folder. A single file would not find a base model that is beside the data.
+        is_fine_tuned = bool(task.get_encoding().get("tune"))
+        if is_fine_tuned:
+            export_path = Path(folder, "model")
+            export_folder(reader, export_path, height, task)
         else:
-            file = Path(folder, "model.safetensors")
-            export_model(reader, file, height, task=task)
-        height = reader.height if height is None else height
-        training = _read_training(file, reader.block(height) if height else None)
-        results = evaluate_export(file, data, partition_by or "", training)
+            export_path = Path(folder, "model.safetensors")
+            export_model(reader, export_path, height, task=task)
+
+        model_height = reader.height if height is None else height
+        block = None if model_height == 0 else reader.block(model_height)  # the first model has no block
+        results = evaluate_export(export_path, data, partition_by, _read_training(export_path, block))
     print_results(results.rows, results.notes, console, results.test_rows)
 
 
 def _read_training(export: Path, block: Block | None = None) -> Training | None:
-    """Return how an exported model was trained, or None if its files do not say so. ``block`` is the model's."""
+    """Return how an exported model was trained, or None if its files do not say so.
+
+    Args:
+        export: The exported file or folder.
+        block: The block that certified the model. By default, it is the last block in the folder, if there is one.
+    """
     from flobc.learning.tasks.training_overlap import Training  # noqa: PLC0415 - loads torch
 
     try:
         manifest_file = export / MANIFEST if export.is_dir() else export.with_suffix(".json")
         manifest = json.loads(manifest_file.read_bytes())
         kind, _, options = str(manifest["task"]).partition(":")
-        if kind != PREFIX or not manifest["height"]:
+        if kind != PREFIX or not manifest["height"]:  # not a task of --data, or the untrained first model
             return None
 
         if block is None and (export / BLOCKS).is_file():
-            last = deque(read_folder_blocks(export), maxlen=1)
-            block = last.pop() if last else None
+            last_blocks = deque(read_folder_blocks(export), maxlen=1)
+            block = last_blocks.pop() if last_blocks else None
         if block is None:
             return Training(parse_data_name(options))
-        stated = read_block_measurements(block)
-        return Training(parse_data_name(options), tuple(stated.claims.values()), tuple(stated.losses.values()))
+        measurements = read_block_measurements(block)
+        return Training(
+            parse_data_name(options), tuple(measurements.claims.values()), tuple(measurements.losses.values())
+        )
     except (OSError, ValueError, KeyError, TypeError, UsageError):  # the tensors alone can still be measured
         return None
 
@@ -378,7 +432,14 @@ def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: S
 def print_results(
     rows: list[dict[str, Any]], notes: list[str], console: Console, test_rows: Sequence[dict[str, Any]] = ()
 ) -> None:
-    """Print rows with a site, its number of examples, and metrics. Those of the test examples alone come first."""
+    """Print a table of a model's results, with one row for each site.
+
+    Args:
+        rows: The results on all examples. Each row has a site's name, its number of examples, and its metrics.
+        notes: Sentences to print above the table.
+        console: The output.
+        test_rows: The results on the test examples alone, in the same form. They are printed first.
+    """
     data: dict[str, object] = {}
     if rows:
         data["sites"] = describe_rows(rows)
@@ -386,9 +447,9 @@ def print_results(
         data["test_examples"] = describe_rows(test_rows)
     data["notes"] = notes
 
-    shown = describe_rows([row | {"site": f"{row['site']}, test only"} for row in test_rows] + rows)
-    metrics = list(shown[0])[2:]
-    cells = [(row["site"], str(row["examples"]), *(show_share(row[name]) for name in metrics)) for row in shown]
+    table_rows = describe_rows([row | {"site": f"{row['site']}, test only"} for row in test_rows] + rows)
+    metrics = list(table_rows[0])[2:]  # the columns after "site" and "examples"
+    cells = [(row["site"], str(row["examples"]), *(show_share(row[name]) for name in metrics)) for row in table_rows]
     console.answer(data, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
 
 

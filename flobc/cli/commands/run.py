@@ -47,7 +47,7 @@ _SITES = "results"
     refused=NOT_FOR_RUNS,
     example="run fashion-mnist --trainers 10 --partition dirichlet:0.5 --web",
 )
-@argument("what", text("a task or data", metavar="TASK|DATA"), required=False)
+@argument("task_or_data", text("a task or data", metavar="TASK|DATA"), required=False)
 @parameter_options(RUN_PARAMETERS)
 @own_data_options
 @option(
@@ -69,9 +69,9 @@ _SITES = "results"
 @flag("--web", "show the run as web pages until it ends, or at a terminal until Ctrl-C", section=_WEB)
 @option("--web-port", PORT, f"port of the pages; 0 for any free port (default: {DEFAULT_PORT})", section=_WEB)
 def run(
-    what: str | None,
+    task_or_data: str | None,
     given: Given,
-    own: OwnData,
+    own_data: OwnData,
     scenario: Path | None,
     directory: Path | None,
     new: bool,
@@ -88,7 +88,7 @@ def run(
     from flobc.cli import run_execution  # noqa: PLC0415 - loads the whole library, which --help does not need
 
     started_s = time.monotonic()
-    given = add_own_data(given, own, what, as_study=True)
+    given = add_own_data(given, own_data, task_or_data, as_study=True)
     if show_settings:
         run_execution.print_settings(given, scenario, None if new else directory, console)
         return

@@ -16,13 +16,21 @@ from flobc.host.process_memory import keep_freed_memory, reduced_garbage_collect
 from flobc.research.simulation.scenario import find_key
 
 _SEARCH = "search"
-_OWN = ("--out", "--attackers", "--lying-validators", "--family", "--validator-family", "--trials", "--seeds")
-_CHAIN = ("--task", "--data", "--trainers", "--validators", "--rounds", "--partition", "--preset", "--seed")
+_SEARCH_OPTIONS = (
+    "--out",
+    "--attackers",
+    "--lying-validators",
+    "--family",
+    "--validator-family",
+    "--trials",
+    "--seeds",
+)
+_CHAIN_OPTIONS = ("--task", "--data", "--trainers", "--validators", "--rounds", "--partition", "--preset", "--seed")
 
 
 @command(
     "search-attacks",
-    common=(*_OWN, "--workers", *_CHAIN),
+    common=(*_SEARCH_OPTIONS, "--workers", *_CHAIN_OPTIONS),
     example="search-attacks --task digits --trainers 10 --partition dirichlet:0.5 --out search",
 )
 @argument("scenario", path("SCENARIO.yaml"), required=False)
@@ -60,7 +68,7 @@ def search_attacks(
     seeds: int,
     workers: int,
     given: Given,
-    own: OwnData,
+    own_data: OwnData,
     console: Console,
 ) -> None:
     """Search the attack options for the one that harms a chain most, and write a report.
@@ -75,25 +83,36 @@ def search_attacks(
     from flobc.research.experiments.attack_search.search import SearchOptions, load_chain, run_search  # noqa: PLC0415
 
     check_folder(out, "--out")
-    chain = load_chain(scenario, add_own_data(given, own), None)
-    options = SearchOptions(attackers, lying_validators, family, validator_family, trials, seeds, workers)
+    chain = load_chain(scenario, add_own_data(given, own_data), None)
+    options = SearchOptions(
+        attackers_ppm=attackers,
+        lying_ppm=lying_validators,
+        families=family,
+        validator_families=validator_family,
+        trials=trials,
+        seeds=seeds,
+        workers=workers,
+    )
 
     keep_freed_memory()
     try:
         with reduced_garbage_collection():
-            found = run_search(chain, None, options, out, console.say)
+            findings = run_search(chain, None, options, out, console.say)
     except KeyboardInterrupt:
         console.say(f"Stopped; finished trials are in {out}, and the same command continues from there.")
         raise
 
-    data = {name: replace_infinite(value) for name, value in vars(found).items() if not isinstance(value, list)}
+    data = {name: replace_infinite(value) for name, value in vars(findings).items() if not isinstance(value, list)}
     fields = [
-        ("lost", f"{show_damage(found.lost)} with other seeds, {show_damage(found.lost_in_search)} in the search"),
-        ("unit", found.unit),
-        ("trainers", found.attack),
-        ("validators", found.validator_attack or "honest"),
-        ("notice", f"in {found.noticed} of {seeds} runs"),
-        ("repeat", found.command),
+        (
+            "lost",
+            f"{show_damage(findings.lost)} with other seeds, {show_damage(findings.lost_in_search)} in the search",
+        ),
+        ("unit", findings.unit),
+        ("trainers", findings.attack),
+        ("validators", findings.validator_attack or "honest"),
+        ("notice", f"in {findings.noticed} of {seeds} runs"),
+        ("repeat", findings.command),
         ("report", out / REPORT),
     ]
     console.answer(data | {"report": str(out / REPORT)}, fields)

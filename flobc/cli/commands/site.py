@@ -75,41 +75,53 @@ def init(
     if len(paths) < len(datasets):
         raise UsageError("Two data sets have the same name; give each --dataset its own.")
 
-    sizes = _choose_sizes({key: Path(value) for key, value in paths.items()}, known={}, given=size, console=console)
-    standing = [_STANDING[word] for word in approve]
-    card = create_site(root, name, address or "", paths, slots, standing, sizes=sizes)
+    locations = {dataset: Path(location) for dataset, location in paths.items()}
+    sizes = _choose_sizes(locations, previous_sizes={}, size_options=size, console=console)
+    standing_consents = [_STANDING[word] for word in approve]
+    card = create_site(root, name, address or "", paths, slots, standing_consents, sizes=sizes)
 
-    path = get_card_path(root, name)
+    card_path = get_card_path(root, name)
     _say_sizes(root, sizes, console)
     if approve and paths:
         console.warn(
             "Standing consent covers trainings without noise, which can reveal single patients to other members; to "
             "limit it, see `flobc docs sites`."
         )
-    hint = f"Send {path} to the federation's founder. Keep {root / SECRETS} secret, and a copy of it in a safe place."
-    data = {"directory": str(root), "card": str(path), "key": card.key.hex(), "sizes": sizes}
-    console.answer(data, str(path), hint=hint)
+    hint = (
+        f"Send {card_path} to the federation's founder. Keep {root / SECRETS} secret, and a copy of it in a safe place."
+    )
+    data = {"directory": str(root), "card": str(card_path), "key": card.key.hex(), "sizes": sizes}
+    console.answer(data, str(card_path), hint=hint)
 
 
 def _choose_sizes(
-    paths: Mapping[str, Path], known: Mapping[str, int], given: Iterable[str], console: Console
+    paths: Mapping[str, Path], previous_sizes: Mapping[str, int], size_options: Iterable[str], console: Console
 ) -> dict[str, int]:
-    """Return each data set's size for the card, or 0: that of ``--size``, or else the ``known``, or else its count."""
-    stated = dict(known)
-    for item in given:
-        name, _, value = item.partition("=")
+    """Return the number of examples that the site's card states for each data set. 0 means that it states none.
+
+    A size from ``--size`` comes first, then the previous size. A data set with neither is counted.
+
+    Args:
+        paths: The location of each data set, by name.
+        previous_sizes: The sizes to keep unless ``--size`` replaces them.
+        size_options: The values of ``--size``, each ``NAME=N`` or ``NAME=none``.
+        console: The output for a warning if a stated size is far from the count.
+    """
+    stated_sizes = dict(previous_sizes)
+    for size_option in size_options:
+        name, _, value = size_option.partition("=")
         if name not in paths:
             raise UsageError(
                 f"--size names {name!r}, which is not a data set of this site; write for example patients=1200."
             )
-        stated[name] = 0 if value == NO_SIZES else whole(1, 10**15).read(f"The size of {name}", value)
+        stated_sizes[name] = 0 if value == NO_SIZES else whole(1, 10**15).read(f"The size of {name}", value)
 
     sizes = {}
     for name, location in paths.items():
-        measured = 0 if stated.get(name) == 0 else measure_size(location)
-        sizes[name] = stated.get(name, measured)
-        if is_far(sizes[name], measured):
-            console.warn(f"{name} has about {measured} examples, but the card states {sizes[name]}; check --size.")
+        counted_size = 0 if stated_sizes.get(name) == 0 else measure_size(location)
+        sizes[name] = stated_sizes.get(name, counted_size)
+        if is_far(sizes[name], counted_size):
+            console.warn(f"{name} has about {counted_size} examples, but the card states {sizes[name]}; check --size.")
     return sizes
 
 
@@ -122,10 +134,13 @@ def _say_sizes(root: Path, sizes: Mapping[str, int], console: Console) -> None:
         console.say(f"The card {stated}. To change that: flobc site card {root} --size {name}=N")
 
 
-def _read_dataset(given: str) -> tuple[str, str]:
-    name, _, path = given.partition("=")
+def _read_dataset(dataset_option: str) -> tuple[str, str]:
+    """Return the name and the path in a value of ``--dataset``. A local path must exist, and is expanded."""
+    name, _, path = dataset_option.partition("=")
     if not path:
-        raise UsageError(f"--dataset {given} lacks the name or the path; write for example patients=patients.csv.")
+        raise UsageError(
+            f"--dataset {dataset_option} lacks the name or the path; write for example patients=patients.csv."
+        )
     if path.startswith(_CLAIM):
         return name, path
     if not expand_path(path).exists():
@@ -160,24 +175,25 @@ def card(root: Path, size: tuple[str, ...], address: str | None, console: Consol
     """
     directory = SiteDirectory(root)
     keys = directory.load_secrets()
-    path = get_card_path(root, keys.name)
+    card_path = get_card_path(root, keys.name)
     datasets = directory.load_policy().datasets
 
-    known = {name: 0 for name, dataset in datasets.items() if dataset.epsilon is not None}
-    if address is None or path.exists():
-        before = load_document(Card, path)
-        with explaining(f"{path} cannot be renewed", "delete it, and give --address"):
-            validate_card(before)
-        address = address or before.address
-        known |= before.sizes
+    # A data set with a privacy budget is not counted. The size 0 means that the card states none.
+    previous_sizes = {name: 0 for name, dataset in datasets.items() if dataset.epsilon is not None}
+    if address is None or card_path.exists():
+        previous_card = load_document(Card, card_path)
+        with explaining(f"{card_path} cannot be renewed", "delete it, and give --address"):
+            validate_card(previous_card)
+        address = address or previous_card.address
+        previous_sizes |= previous_card.sizes
 
     paths = {name: root / Path(dataset.path).expanduser() for name, dataset in datasets.items()}
-    sizes = _choose_sizes(paths, known, size, console)
+    sizes = _choose_sizes(paths, previous_sizes, size, console)
     save_card(root, create_card(keys, "" if address == "none" else address, sizes))
 
     _say_sizes(root, sizes, console)
-    hint = f"The card counts once the members approve it: flobc federation change --add {path}"
-    console.answer({"card": str(path), "sizes": sizes}, str(path), hint=hint)
+    hint = f"The card counts once the members approve it: flobc federation change --add {card_path}"
+    console.answer({"card": str(card_path), "sizes": sizes}, str(card_path), hint=hint)
 
 
 @site.command("restore-account", example="site restore-account --dir south")

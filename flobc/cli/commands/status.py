@@ -63,12 +63,12 @@ def status(location: ChainLocation, console: Console) -> None:
 
     # Each step adds its part to ``data``, for --json, and to ``shown``, for people.
     data = describe_chain(reader, path, attendance, annotations.rounds) | {"path": location.describe(reader)}
-    facts = dict(list_study_facts(reader, annotations))
-    shown = [*show_members(annotations), *facts.items(), *describe_fields(data)]
+    study_facts = dict(list_study_facts(reader, annotations))
+    shown = [*show_members(annotations), *study_facts.items(), *describe_fields(data)]
     data |= describe_members(annotations)
     data["names"] = {key.hex(): annotations.names[key] for key in annotations.sort_by_name(annotations.names)}
-    if facts:
-        data["study_facts"] = facts
+    if study_facts:
+        data["study_facts"] = study_facts
 
     traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
     stores = {} if path is None else find_records(path)
@@ -83,10 +83,11 @@ def status(location: ChainLocation, console: Console) -> None:
         data["training_data"] = asdict(coverage)
         shown.append(("training data", coverage.describe()))
 
-    spent = read_spending(reader)
-    data |= describe_spending(spent)
-    shown += show_spending(spent, annotations)
+    spent_epsilons = read_spending(reader)
+    data |= describe_spending(spent_epsilons)
+    shown += show_spending(spent_epsilons, annotations)
 
+    # The recent blocks give the notices, whether the training has converged, and the table of sites.
     watch = review_blocks(reader, annotations)
     notices = watch.list_notices()
     if attendance is not None:
@@ -134,7 +135,7 @@ def describe_members(annotations: Annotations) -> dict[str, object]:
 
 
 def review_blocks(reader: ChainReader, annotations: Annotations) -> NoticeWatch:
-    """Return the findings of the chain's last blocks, or none if one of them is damaged."""
+    """Return a watch that has read the chain's recent blocks. If a block is invalid, warn and return an empty watch."""
     watch = NoticeWatch(reader.genesis.params, sites=annotations.sites)
     try:
         watch.catch_up(reader.light_client, reader.block, reader.height)
@@ -147,7 +148,7 @@ def review_blocks(reader: ChainReader, annotations: Annotations) -> NoticeWatch:
 def find_chain_commands(location: ChainLocation) -> ChainCommands:
     """Return how other commands name the chain at this location."""
     if location.release.name is not None:
-        return build_release_commands(location.release.found.name, location.release.found.namespace)
+        return build_release_commands(location.release.deployed.name, location.release.deployed.namespace)
     commands = find_commands(location.path)
     return replace(commands, location=location.text) if location.addresses else commands
 
@@ -210,7 +211,7 @@ def describe_chain(
 def _describe_head(reader: ChainReader) -> dict[str, object]:
     """Return as JSON data the newest block, and the newest results of validation and test."""
     height = reader.height
-    head = read_certified_block(reader, height).header if height else None
+    head = read_certified_block(reader, height).header if height > 0 else None
     data: dict[str, object] = {
         "height": height,
         "head": None if head is None else compute_header_digest(head).hex(),
@@ -219,7 +220,7 @@ def _describe_head(reader: ChainReader) -> dict[str, object]:
 
     metrics = {} if head is None else read_header_metrics(reader.genesis, head)
     if metrics:
-        data["validated_model"] = height - 1  # a header measures its parent's model
+        data["validated_model"] = height - 1  # a header's metrics are those of the previous block's model
         data |= {f"validation_{name}": value for name, value in metrics.items()}
 
     tests = reader.tests()
@@ -297,12 +298,12 @@ def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
         return {"running": find_holder(path) is not None, **description}
 
     processes = list_processes(path)
-    stopped = [name for name, pid in processes.items() if pid is None]
+    stopped_services = [name for name, pid in processes.items() if pid is None]
     issues = [line for name in processes for line in read_health_issues(path / "nodes" / name)]
     return {
-        "running": len(stopped) < len(processes),
+        "running": len(stopped_services) < len(processes),
         "services": len(processes),
-        "stopped": stopped,
+        "stopped": stopped_services,
         "not_taking_part": [line.partition(":")[0] for line in issues],
         **description,
     }

@@ -88,16 +88,18 @@ def show(name: str | None, code: bool, location: SiteLocation, console: Console)
 
     digest = compute_review_digest(views).hex()
     if console.json:
-        described = list(map(describe_review, reviews))
-        console.answer(described[0] if len(reviews) == 1 else {"digest": digest, "studies": described})
+        descriptions = list(map(describe_review, reviews))
+        console.answer(descriptions[0] if len(reviews) == 1 else {"digest": digest, "studies": descriptions})
         return
 
     _print_reviews(reviews, is_whole=code)
     if is_waiting:
-        where = location.describe_options()
+        site_arguments = location.describe_options()
         if any(view.check and view.check.error for view in views):
-            console.say(f"The check failed. Fix this before you consent, or run: flobc study decline {name} {where}")
-        console.say(f"Consent with: flobc study approve {name} --digest {digest[:SHORT_DIGITS]} {where}")
+            console.say(
+                f"The check failed. Fix this before you consent, or run: flobc study decline {name} {site_arguments}"
+            )
+        console.say(f"Consent with: flobc study approve {name} --digest {digest[:SHORT_DIGITS]} {site_arguments}")
 
 
 def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console) -> None:
@@ -105,24 +107,36 @@ def _warn_of_sizes(location: SiteLocation, overview: Overview, console: Console)
         console.warn(sentence)
 
 
-def _select_open(overview: Overview, views: list[StudyView], cannot: str) -> list[StudyView]:
-    """Return the studies in which the site takes part, or still can. Without any, say that it ``cannot`` act."""
-    chosen = []
+def _select_open(overview: Overview, views: list[StudyView], refusal: str) -> list[StudyView]:
+    """Return the studies among ``views`` in which this site takes part, or still can.
+
+    Args:
+        overview: The site's overview.
+        views: One study, or the studies of a series.
+        refusal: The words between the site's and the study's name in the error, such as ``cannot decline``.
+
+    Raises:
+        UsageError: If there is no such study.
+    """
+    open_views = []
     for view in views:
-        own = view.sites.get(overview.name)
-        if own and own.state in ("waiting", "consented", "running") and view.stage != "cancelled":
-            chosen.append(view)
-    if chosen:
-        return chosen
+        own_answer = view.sites.get(overview.name)
+        if own_answer and own_answer.state in ("waiting", "consented", "running") and view.stage != "cancelled":
+            open_views.append(view)
+    if open_views:
+        return open_views
 
     view = views[0]
     if view.stage == "cancelled":
-        raise UsageError(f"{overview.name} {cannot} {view.name}, which was cancelled: {view.reason}.")
-    raise UsageError(f"{overview.name} {cannot} {view.name} ({view.sites.get(overview.name) or 'not invited'}).")
+        raise UsageError(f"{overview.name} {refusal} {view.name}, which was cancelled: {view.reason}.")
+    raise UsageError(f"{overview.name} {refusal} {view.name} ({view.sites.get(overview.name) or 'not invited'}).")
 
 
 def _print_reviews(reviews: list[Review], *, is_whole: bool) -> None:
-    """Print a study. Of each further study of a series, print what differs from the first."""
+    """Print the review of a study. For a series, print the first study in full, and of the others only what differs.
+
+    With ``is_whole``, the code is not shortened.
+    """
     first = reviews[0]
     first_fields, _ = _show_review(first, is_whole=is_whole)
 
@@ -137,7 +151,7 @@ def _print_reviews(reviews: list[Review], *, is_whole: bool) -> None:
 
         print_fields(fields)
         print_site_table(review.view.site_table)
-        if code_lines and code_lines[0]:
+        if code_lines and code_lines[0]:  # unless the code begins with an empty line of its own
             print()
         for line in code_lines:
             print(line)
@@ -155,9 +169,15 @@ def _show_review(review: Review, *, is_whole: bool) -> tuple[list[tuple[str, str
 def _print_studies(overview: Overview, console: Console) -> None:
     rows = []
     for view in overview.studies:
-        own = view.sites.get(overview.name)
+        own_answer = view.sites.get(overview.name)
         rows.append(
-            (view.name, view.proposer, view.dataset, view.describe_stage(), own.state if own else "not invited")
+            (
+                view.name,
+                view.proposer,
+                view.dataset,
+                view.describe_stage(),
+                own_answer.state if own_answer else "not invited",
+            )
         )
     table = (("study", "proposer", "data set", "stage", "this site"), rows) if rows else None
 
@@ -193,7 +213,10 @@ def _show_site(overview: Overview) -> Iterator[tuple[str, str]]:
 
 
 def _await_proposal(client: SiteClient, name: str) -> Overview:
-    """Return the overview, after a moment if it lacks the study. A script may answer faster than the site reads."""
+    """Return the site's overview, after waiting up to ``_ARRIVAL_S`` for the study ``name`` to appear in it.
+
+    A script may answer a proposal before the site has read it from the board.
+    """
     until_s = time.monotonic() + _ARRIVAL_S
     overview = read_overview(client)
     while not overview.list_studies(name) and time.monotonic() < until_s:
@@ -238,28 +261,35 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
     with location.open() as client:
         _await_proposal(client, name)
         for view in find_studies(read_running(client), name):
-            if digest is None and view.waits_for and view.check and view.check.findings:  # it may be fixed by now
+            # Before a review at the terminal, repeat a check with findings. The steward may have fixed the data since.
+            if digest is None and view.waits_for and view.check and view.check.findings:
                 ask_site(client, CheckAgain(view.digest))
         overview = _await_checks(client, name, console)
 
         views = find_studies(overview, name)
-        chosen = _select_open(overview, views, "cannot consent to")
+        open_views = _select_open(overview, views, "cannot consent to")
         _warn_of_sizes(location, overview, console)
 
         if digest is None:
-            _confirm(name, [read_review(client, overview, view) for view in chosen], console)
+            _confirm(name, [read_review(client, overview, view) for view in open_views], console)
             digest = compute_review_digest(views).hex()
             views = find_studies(read_running(client), name)  # a conflict may have arisen while the steward read
         if not compute_review_digest(views).hex().startswith(digest):
             cause = ", which covers its conflicts" if any(view.conflicts for view in views) else ""
             raise UsageError(f"The study {name} now has another digest{cause}; review it with: flobc study show {name}")
 
-        for view in reversed(chosen):  # the first is checked again, and its findings count for all of a series
+        # Approve the first study of a series last. It is checked again, and its findings count for the whole series.
+        for view in reversed(open_views):
             ask_site(client, Approve(view.digest))
-        approved = {view.digest for view in chosen}
-        views = [view for view in _await_checks(client, name, console).studies if view.digest in approved]
+        approved_digests = {view.digest for view in open_views}
+        views = [view for view in _await_checks(client, name, console).studies if view.digest in approved_digests]
 
     _require_fit(views)
+    _print_consent(overview.name, name, views, console)
+
+
+def _print_consent(site_name: str, study_name: str, views: list[StudyView], console: Console) -> None:
+    """Print the findings of the site's checks, each once, and say that the site consents and when."""
     findings = [finding for view in views if view.check for finding in view.check.findings]
     for sentence in dict.fromkeys(finding.sentence for finding in findings):
         console.warn(sentence)
@@ -269,10 +299,11 @@ def approve(name: str, digest: str | None, location: SiteLocation, console: Cons
         when = ", to each study in its turn"
     elif views[0].waits_for:
         when = " once it is free"
-    console.answer(describe_views(views), f"{overview.name} consents to {name}{when}.")
+    console.answer(describe_views(views), f"{site_name} consents to {study_name}{when}.")
 
 
 def _confirm(name: str, reviews: list[Review], console: Console) -> None:
+    """Show the reviews at the terminal and ask the steward for consent. Raise UsageError unless the answer is yes."""
     if console.json or not sys.stdin.isatty():
         raise UsageError(f"Without a terminal, review the study with flobc study show {name}, and give its --digest.")
     _print_reviews(reviews, is_whole=False)
@@ -297,7 +328,7 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
         overview = _await_proposal(client, name)
         views = find_studies(overview, name)
         is_reviewed = any(view.is_reviewed for view in views)
-        if not is_reviewed:  # otherwise there is at least the approval of its code to revoke
+        if not is_reviewed:  # a reviewed study can always be declined, which revokes the approval of its code
             views = _select_open(overview, views, "cannot decline")
         requests = [Decline(view.digest, _choose_reason(reason, views)) for view in views]
 
@@ -309,7 +340,8 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
             )
             return
 
-        for request in reversed(requests):  # the end of one study of a series would let the next one begin
+        # Decline a series from its end, because ending one of its studies would let the next one begin.
+        for request in reversed(requests):
             overview = ask_site(client, request)
 
     revoked = " Its steward's approval is revoked." if is_reviewed else ""
@@ -318,13 +350,14 @@ def decline(name: str, reason: str | None, location: SiteLocation, console: Cons
     )
 
 
-def _choose_reason(given: str | None, views: list[StudyView]) -> str:
-    findings = [item for view in views if view.check for item in view.check.findings if item.level != "note"]
-    if given is None and not findings:
+def _choose_reason(user_reason: str | None, views: list[StudyView]) -> str:
+    """Return the reason for declining: the user's ``--reason``, or else one from the last finding of the check."""
+    findings = [finding for view in views if view.check for finding in view.check.findings if finding.level != "note"]
+    if user_reason is None and not findings:
         raise UsageError("The other members need to know why the site declines; give a --reason.")
     with explaining("The site cannot decline"):
-        validate_text("the reason", given or "")
-    return given or describe_misfit(findings[-1])
+        validate_text("the reason", user_reason or "")
+    return user_reason or describe_misfit(findings[-1])
 
 
 @study.command(example="study start relapse --dir north")
@@ -376,7 +409,7 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
         views = find_studies(overview, name)
         _require_results(overview, views)
 
-        is_series = views[0].name != name
+        is_series = views[0].name != name  # the studies of a series have names of their own
         with new_directory(out) as root:
             deliveries = []
             for view in sorted(views, key=lambda view: view.name):
@@ -391,19 +424,19 @@ def export(name: str, out: Path, wait: bool, location: SiteLocation, console: Co
     for view in views:
         _warn_of_gaps(overview, view, console)
 
-    identifier = overview.federation.id.hex()
+    federation_id = overview.federation.id.hex()
     model = str(out / MODEL) if (out / MODEL).exists() else None
     summary = summarise_results(results)
-    data = {"out": str(out), "page": str(out / PAGE), "model": model, "federation": identifier, "summary": summary}
+    data = {"out": str(out), "page": str(out / PAGE), "model": model, "federation": federation_id, "summary": summary}
     fields = [*summary, ("page", str(out / PAGE))]
     if model:
         fields.append(("model", model))
-    console.answer(data, fields, hint=f"Anyone can check it with: flobc verify {out} --federation {identifier}")
+    console.answer(data, fields, hint=f"Anyone can check it with: flobc verify {out} --federation {federation_id}")
 
 
 def _warn_of_gaps(overview: Overview, view: StudyView, console: Console) -> None:
     """Say which reports the exported results of a study lack."""
-    for sentence in view.ignored:  # only this site's word, so the folder does not have it
+    for sentence in view.ignored:  # nobody else can verify these remarks of the site, so they are not exported
         console.warn(sentence)
     if offline := overview.describe_offline(view):
         console.warn(offline)
@@ -416,21 +449,26 @@ def _awaits_online_site(overview: Overview, view: StudyView) -> bool:
 
 
 def _describe_wait(overview: Overview, name: str) -> str:
-    """Return what the export waits for. Only what needs a person changes the sentence, so that few are printed."""
+    """Return a sentence on what the export of the study ``name`` waits for, or an empty text if it need not wait.
+
+    The caller prints each new sentence. So the sentence changes only with problems that need a person, not with rounds.
+    """
     for view in find_studies(overview, name):
         is_awaited = view.stage != "stopped" and _awaits_online_site(overview, view)
         if view.stage == "proposed" or is_awaited:
-            offline = "" if view.reported else overview.describe_offline(view)
-            usual = f"Waiting for the results of {name}; see how far it is with: flobc study show {name}"
-            return " ".join(filter(None, (*overview.problems, offline))) or usual
+            offline_notice = "" if view.reported else overview.describe_offline(view)
+            default_sentence = f"Waiting for the results of {name}; see how far it is with: flobc study show {name}"
+            return " ".join(filter(None, (*overview.problems, offline_notice))) or default_sentence
     return ""
 
 
 def _require_results(overview: Overview, views: list[StudyView]) -> None:
     """Raise UsageError with the reason if no study has results to export."""
-    view = views[0]
-    if any(each.reported and overview.name not in each.awaited for each in views):
+    # A study can be exported once it has a report, unless the report of this site is still missing.
+    if any(view.reported and overview.name not in view.awaited for view in views):
         return
+
+    view = views[0]
     if not view.reported and (offline := overview.describe_offline(view)):
         raise UsageError(f"There are no results yet, and {offline}")
     if view.stage in ("proposed", "running"):

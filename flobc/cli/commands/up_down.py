@@ -92,25 +92,17 @@ def up(
     forget_updates: bool,
     slowdowns: tuple[str, ...],
     given: Given,
-    own: OwnData,
+    own_data: OwnData,
     console: Console,
 ) -> None:
     """Start Kafka, Redis and every service of a chain on this machine, and return when all are ready."""
-    if os.environ.get("FLOBC_DP_EPSILON"):
-        raise UsageError(
-            "FLOBC_DP_EPSILON has no effect, because flobc up gives all trainers the chain's budget; unset it, and use "
-            "--dp-epsilon."
-        )
-    if slowdowns and (trainers_per_process or 1) > 1:
-        raise UsageError(
-            "The trainers of a process share its workers, so --slowdown would also delay others; leave "
-            "--trainers-per-process out."
-        )
+    _refuse_unusable_settings(slowdowns, trainers_per_process)
 
-    given = add_own_data(given, own)
+    given = add_own_data(given, own_data)
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}
 
+    # An existing system is started again with its stored settings. Otherwise, a new system is created first.
     if is_run_directory(root):
         require_same_settings(
             root,
@@ -121,7 +113,7 @@ def up(
             forget_updates=forget_updates,
             slowdowns=slowdowns,
         )
-        mark_own(root)
+        mark_own(root)  # later commands may run the code that this directory names, without --task
     else:
         settings, task = resolve(given, purpose="system")
         create_system(root, settings, task, ledgers or 1, slowdowns=slowdowns)
@@ -135,7 +127,7 @@ def up(
             explorer=not no_explorer and has_extra("explorer"),
             traces=traces,
             keep_updates=not forget_updates,
-            keep_blocks=keep_blocks or 0,
+            keep_blocks=keep_blocks or 0,  # 0 keeps all blocks
             rounds=rounds,
             slowdowns=slowdowns,
         )
@@ -147,6 +139,20 @@ def up(
             )
         raise
     _print_system(root, plan, console)
+
+
+def _refuse_unusable_settings(slowdowns: tuple[str, ...], trainers_per_process: int | None) -> None:
+    """Raise UsageError for a variable or a combination of options that would not do what the user expects."""
+    if os.environ.get("FLOBC_DP_EPSILON"):
+        raise UsageError(
+            "FLOBC_DP_EPSILON has no effect, because flobc up gives all trainers the chain's budget; unset it, and use "
+            "--dp-epsilon."
+        )
+    if slowdowns and (trainers_per_process or 1) > 1:
+        raise UsageError(
+            "The trainers of a process share its workers, so --slowdown would also delay others; leave "
+            "--trainers-per-process out."
+        )
 
 
 def _print_system(root: Path, plan: SystemPlan, console: Console) -> None:
@@ -183,13 +189,16 @@ def require_same_settings(
     """
     if not (root / "nodes").is_dir():
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
-    if not is_system_directory(root):
+
+    # ``resolve`` raises if a parameter differs from the stored one.
+    if not is_system_directory(root):  # the chain exists, but its services were never started
         resolve(given, directory=root, purpose="system")
         return
 
     plan = load_plan(root)
-    others = {name: value for name, value in given.items() if name != "trainers"}  # scaling changes their number
-    resolve(others, directory=root, purpose="system", in_force=read_configuration(root, given))
+    # Scaling changes the number of trainers, so that number is compared with the system's plan below.
+    other_parameters = {name: value for name, value in given.items() if name != "trainers"}
+    resolve(other_parameters, directory=root, purpose="system", in_force=read_configuration(root, given))
 
     if given.get("trainers") not in (None, plan.trainers):
         raise UsageError(
@@ -208,35 +217,38 @@ def require_same_settings(
     if forget_updates and plan.keeps_updates:
         raise UsageError(f"The system in {root} keeps its updates; leave --forget-updates out.")
     if slowdowns not in ((), plan.slowdowns):
-        stored = " ".join(plan.slowdowns) or "none"
+        stored_slowdowns = " ".join(plan.slowdowns) or "none"
         raise UsageError(
-            f"The system in {root} has --slowdown {stored}; leave --slowdown out, or choose another --dir."
+            f"The system in {root} has --slowdown {stored_slowdowns}; leave --slowdown out, or choose another --dir."
         )
 
 
 def read_configuration(root: Path, given: Given) -> Configuration | None:
-    """Return a system's validators and params in force, or None if no plan can have changed a given value.
+    """Read the validators and params in force from a system's chain, to compare them with the user's options.
 
-    So a system whose chain is unreadable still starts without these options.
+    Return None without reading the chain if it has no blocks, or if the user gave no option that a reconfiguration can
+    change. This way, a system whose chain is unreadable can still be started without such options.
 
     Raises:
         UsageError: If the chain is needed, but cannot be read.
     """
-    of_members = ("validators", "sizes", "known_to_differ")
-    flags = [PARAMETERS[name].flag for name in given if PARAMETERS[name].is_of_chain or name in of_members]
+    member_parameters = ("validators", "sizes", "known_to_differ")
+    changeable_flags = [
+        PARAMETERS[name].flag for name in given if PARAMETERS[name].is_of_chain or name in member_parameters
+    ]
     genesis = load_genesis(root)
-    if not flags or not find_sealed_height(root, get_chain_id(genesis)):
+    if not changeable_flags or not find_sealed_height(root, get_chain_id(genesis)):
         return None
 
-    # A stopped system's blocks are computed from its log, with its rules.
+    # The blocks of a stopped system are computed from its log, which needs the code of its plug-in rules.
     allow_stored_code(root, given.get("task"), given.get("attack", ()))
     try:
         with closing(open_chain(root)) as reader:
             return reader.find_configuration()
     except (DataError, TransientError) as error:
         raise UsageError(
-            f"The chain in {root} cannot be read now to check {', '.join(flags)}, which a plan may have changed; "
-            f"start the system as it is with: flobc up --dir {root}"
+            f"The chain in {root} cannot be read now to check {', '.join(changeable_flags)}, which a plan may have "
+            f"changed; start the system as it is with: flobc up --dir {root}"
         ) from error
 
 
@@ -245,15 +257,15 @@ def read_configuration(root: Path, given: Given) -> Configuration | None:
 def down(root: Path, console: Console) -> None:
     """Stop a system that flobc up started. Its data stays, and flobc up starts it again."""
     is_running = any(pid is not None for pid in list_processes(root).values())
-    killed = stop_system(root, console.say) if is_running else []
+    killed_services = stop_system(root, console.say) if is_running else []
 
     if not is_running:
-        shown = f"The system in {root} is not running, so nothing was stopped. Start it with: flobc up --dir {root}"
-    elif killed:
-        shown = (
-            f"Stopped. These services took too long and were killed: {', '.join(killed)}. "
+        message = f"The system in {root} is not running, so nothing was stopped. Start it with: flobc up --dir {root}"
+    elif killed_services:
+        message = (
+            f"Stopped. These services took too long and were killed: {', '.join(killed_services)}. "
             f"Start the system again with: flobc up --dir {root}"
         )
     else:
-        shown = f"Stopped. Start it again with: flobc up --dir {root}"
-    console.answer({"directory": str(root), "killed": killed}, shown)
+        message = f"Stopped. Start it again with: flobc up --dir {root}"
+    console.answer({"directory": str(root), "killed": killed_services}, message)

@@ -115,7 +115,7 @@ def verify(
     """
     locations = location.list_parts(more)
     tls = _read_tls(locations)
-    paths = [each.path for each in locations if each.path is not None]
+    paths = [part.path for part in locations if part.path is not None]
 
     if any(map(is_model_folder, paths)):
         _require_alone(locations)
@@ -128,7 +128,7 @@ def verify(
             raise UsageError("A study's folder has no updates; verify it alone, without --key and --secrets.")
         _verify_study_folder(paths[0], pins, console, full=full)
     else:
-        sources = [_get_source(each) for each in locations]
+        sources = [_get_source(part) for part in locations]
         reader, segments = open_segments(sources, lambda: tls, key_file, secrets)
         _verify_chain(reader, segments, locations[0].path, pins, console, full=full)
 
@@ -136,9 +136,19 @@ def verify(
 def _verify_chain(
     reader: ChainReader, segments: Sequence[Segment], path: Path | None, pins: Pins, console: Console, *, full: bool
 ) -> None:
+    """Verify a chain, and its study's consents if it has a study, and print what was proven.
+
+    Args:
+        reader: The reader that provides the genesis and the study's proof.
+        segments: The parts of the chain, which are verified as one.
+        path: The directory or file of the first part, or None if ledgers serve it.
+        pins: The digests that the chain must have.
+        console: The output.
+        full: Whether to recompute each model from its updates too.
+    """
     with _answering_failure(console):
         require_chain_id(reader.genesis, pins.chain_id)
-        with damage_breaks(0, "STUDY-11"):
+        with damage_breaks(0, "STUDY-11"):  # a damaged study.json is reported as a violation at the genesis
             study = _find_study(reader, pins.federation)
         pins.require_version(study)
 
@@ -147,13 +157,14 @@ def _verify_chain(
         table = None
 
         def check(segment: ChainReader) -> list[str]:
+            """Check one part against the study, add its blocks to the table of sites, and return the proven files."""
             nonlocal table
-            proven = _check_study(study, segment)
+            proven_files = _check_study(study, segment)
             if sites and segment.height > totals.height:
                 totals.catch_up(segment, segment.height)
                 params = segment.light_client.get_configuration(segment.height).params
                 table = totals.build_table(params, sites, segment.genesis.metric_name)
-            return proven
+            return proven_files
 
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
@@ -163,11 +174,11 @@ def _verify_chain(
         _require_complete(report, study)
 
     data = _describe_report(report) | {"site_table": describe_site_table(table)}
-    root = ""
+    path_prefix = ""
     if path is not None:
-        root = f"{path if path.is_dir() else path.parent}/"
+        path_prefix = f"{path if path.is_dir() else path.parent}/"
     shown = [
-        *show_verdict("a chain, not an exported model or results", report.files, root),
+        *show_verdict("a chain, not an exported model or results", report.files, path_prefix),
         *show_report(report, full=full),
     ]
     if study is not None:
@@ -178,12 +189,12 @@ def _verify_chain(
     elif table is not None:
         shown.append(("names of sites", f"from {SITE_NODES}, which is not signed"))
 
-    _answer(console, data, shown, pins.list_limits(study, has_blocks=True))
+    _print_verified(console, data, shown, pins.list_limits(study, has_blocks=True))
     if not console.json:
         print_site_table(table)
 
 
-def _answer(console: Console, data: Mapping[str, object], shown: Fields, limits: Sequence[str]) -> None:
+def _print_verified(console: Console, data: Mapping[str, object], shown: Fields, limits: Sequence[str]) -> None:
     console.answer({**data, "not_pinned": limits}, [*shown, *(("not pinned", limit) for limit in limits)])
 
 
@@ -193,7 +204,10 @@ def _require_alone(locations: Sequence[ChainLocation]) -> None:
 
 
 def _read_tls(locations: Sequence[ChainLocation]) -> TlsSettings | None:
-    """A release comes first, and has TLS settings of its own. So prefer those for other ledgers."""
+    """Return the TLS settings of the last location that names ledgers, or else those of the first location.
+
+    A release is always the first location and has TLS settings of its own, so other ledgers take precedence.
+    """
     return next((each for each in reversed(locations) if each.addresses), locations[0]).read_tls()
 
 
@@ -207,10 +221,12 @@ def _describe_report(report: VerifyReport) -> dict[str, object]:
 
 
 def _require_complete(report: VerifyReport, study: StartedStudy | None) -> None:
-    lacking = report.certificate_only
-    if study is not None and lacking:
-        sentence = f"the updates of {count_blocks(lacking)} cannot be read here; {_advise_recomputing(study)}."
-        raise IncompleteError(lacking[0], "full verification", sentence)
+    unreadable_heights = report.certificate_only
+    if study is not None and unreadable_heights:
+        sentence = (
+            f"the updates of {count_blocks(unreadable_heights)} cannot be read here; {_advise_recomputing(study)}."
+        )
+        raise IncompleteError(unreadable_heights[0], "full verification", sentence)
     require_complete(report)
 
 
@@ -223,6 +239,7 @@ def _list_sites(study: StartedStudy | None, path: Path | None) -> tuple[SiteNode
 
 
 def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy | None:
+    """Return the study that a chain proves, or None if it has none. With a pinned ``federation``, it must have one."""
     if reader.study_proof is None:
         if federation is not None:
             raise VerificationError(
@@ -252,6 +269,7 @@ def _advise_recomputing(study: StartedStudy) -> str:
 
 
 def _verify_model_folder(folder: Path, pins: Pins, console: Console) -> None:
+    """Verify an exported model's folder against the pinned digests, and print what the folder proves."""
     from flobc.model_export.proof import verify_model  # noqa: PLC0415
 
     with _answering_failure(console):
@@ -266,12 +284,15 @@ def _verify_model_folder(folder: Path, pins: Pins, console: Console) -> None:
     for warning in warnings:
         console.warn(warning)
     limits = pins.list_limits(report.study, has_blocks=report.height > 0)
-    _answer(console, {**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)), limits)
+    _print_verified(
+        console, {**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)), limits
+    )
     if not console.json:
         print_site_table(report.site_table)
 
 
 def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bool) -> None:
+    """Verify the exported results of a study or a series against the pinned digests, and print what they prove."""
     from flobc.cli.export_report import describe_export, show_export  # noqa: PLC0415
     from flobc.studies.site.study_export import verify_export  # noqa: PLC0415
 
@@ -297,7 +318,7 @@ def _verify_study_folder(folder: Path, pins: Pins, console: Console, *, full: bo
     for warning in warnings:
         console.warn(warning)
     limits = pins.list_limits(study, has_blocks=bool(report.headers))
-    _answer(console, {**describe_export(report), "warnings": warnings}, tuple(show_export(report)), limits)
+    _print_verified(console, {**describe_export(report), "warnings": warnings}, tuple(show_export(report)), limits)
 
 
 @contextmanager
@@ -320,26 +341,28 @@ def describe_rejected(count: int) -> str:
 
 def show_report(report: VerifyReport, *, full: bool) -> Fields:
     """Yield the results of verification as names and values for users."""
-    log = ", and the log that led to them"
+    log_clause = ", and the log that led to them"
     if report.log_lost:
-        log = f", and the log that led to all but {count_blocks(report.log_lost)}"
+        log_clause = f", and the log that led to all but {count_blocks(report.log_lost)}"
     if report.unlogged:
-        count = report.blocks_checked - len(report.unlogged)
-        log = f", and the log that led to the first {count}" if count else "; there was no log to check"
+        num_logged = report.blocks_checked - len(report.unlogged)
+        log_clause = (
+            f", and the log that led to the first {num_logged}" if num_logged else "; there was no log to check"
+        )
 
-    models = f"{len(report.recomputed)} recomputed, each with the same digest" if full else "not recomputed"
+    models_text = f"{len(report.recomputed)} recomputed, each with the same digest" if full else "not recomputed"
     if report.forgotten:
-        models += f"; not {count_blocks(report.forgotten)}, because updates were forgotten on request"
+        models_text += f"; not {count_blocks(report.forgotten)}, because updates were forgotten on request"
     if not full:
-        models += "; to recompute them, run flobc verify --full"
+        models_text += "; to recompute them, run flobc verify --full"
 
     yield "chain", report.chain.hex()
     yield "height", report.height
     yield "head", report.head.hex()
-    yield "blocks", f"{report.blocks_checked} checked: links, certificates, bodies{log}"
+    yield "blocks", f"{report.blocks_checked} checked: links, certificates, bodies{log_clause}"
     if report.reconfigurations:
         yield "reconfigured", f"by block {', '.join(map(str, report.reconfigurations))}"
-    yield "models", models
+    yield "models", models_text
     yield "records", describe_rejected(report.rejected_records)
     yield "updates", report.readers
     if report.epsilon is not None:

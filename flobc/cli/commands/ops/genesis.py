@@ -65,15 +65,15 @@ def genesis(
     validator_names: list[str] | None,
     rounds: int | None,
     given: Given,
-    own: OwnData,
+    own_data: OwnData,
     console: Console,
 ) -> None:
     """Write a new chain's genesis, first model and keys, without starting the chain."""
-    given = add_own_data(given, own)
+    given = add_own_data(given, own_data)
     if rounds is not None:
         given = {**given, "rounds": rounds}
-    ends_schedule = given.get("schedule", "constant") != "constant" and "schedule_rounds" not in given
-    if "rounds" in given and not (given.get("dp_epsilon") or ends_schedule):
+    schedule_needs_rounds = given.get("schedule", "constant") != "constant" and "schedule_rounds" not in given
+    if "rounds" in given and not (given.get("dp_epsilon") or schedule_needs_rounds):
         raise UsageError(
             "flobc ops genesis takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
             "rate, because flobc up sets when services stop training; leave it out."
@@ -93,27 +93,27 @@ def _write_chain(settings: ResolvedSettings, task: Task, root: Path, names: Give
     """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
     create_system(root, settings, task, ledgers=0, names=names)
 
-    written = load_genesis(root)
-    chain = get_chain_id(written).hex()
-    influence = describe_influence(written.params, written.trainers)
+    new_genesis = load_genesis(root)
+    chain_id = get_chain_id(new_genesis).hex()
+    influence = describe_influence(new_genesis.params, new_genesis.trainers)
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
         f"safe place. Influence on the model: {influence}."
     )
-    console.answer({"directory": str(root), "chain": chain, **counts, "influence": influence}, chain, hint=hint)
+    console.answer({"directory": str(root), "chain": chain_id, **counts, "influence": influence}, chain_id, hint=hint)
 
 
-def read_public_key(flag: str, given: str) -> bytes:
-    """Return a public key. ``given`` is the key in hex, or the path of a file that holds it.
+def read_public_key(flag: str, key_or_path: str) -> bytes:
+    """Return a public key. ``key_or_path`` is the key in hex, or the path of a file that holds it.
 
     Raises:
-        UsageError: If ``given`` is neither, or if the file holds a secret key.
+        UsageError: If ``key_or_path`` is neither, or if the file holds a secret key.
     """
-    path = expand_path(given)
+    path = expand_path(key_or_path)
     if not path.is_file():
-        kind = dataclasses.replace(digest(), expected="a public key of 64 hex digits or a file that holds one")
-        return bytes(kind.read(flag, given))
+        key_type = dataclasses.replace(digest(), expected="a public key of 64 hex digits or a file that holds one")
+        return bytes(key_type.read(flag, key_or_path))
 
     with path.open("rb") as file:
         text = file.read(_MAX_KEY_BYTES).decode(errors="replace").strip()

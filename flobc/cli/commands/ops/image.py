@@ -30,21 +30,22 @@ def build_recipe(
     name: str | None,
     trainer_image: str,
     validator_image: str | None,
-    **others: object,
+    **other_options: object,
 ) -> Recipe:
     """Return the options as a recipe, with their defaults.
 
     Raises:
         UsageError: If ``--push`` has no registry, or the validator's image does not follow from the trainer's.
     """
-    if others["push"] and "/" not in (name or ""):
+    if other_options["push"] and "/" not in (name or ""):
         raise UsageError("--push needs a registry; give it with --tag, such as registry.example.org/team/mine.")
     if validator_image is None:
         if "flobc-trainer" not in trainer_image or "@" in trainer_image:
             raise UsageError(f"The validator's image does not follow from {trainer_image}; give --validator-image.")
+        # Replace only the last occurrence, because the registry's name may contain the same words.
         validator_image = "flobc-validator".join(trainer_image.rsplit("flobc-trainer", 1))
     name = name or folder.resolve().name.lower()
-    return Recipe(folder, name, trainer_image, validator_image, **others)  # type: ignore[arg-type]
+    return Recipe(folder, name, trainer_image, validator_image, **other_options)  # type: ignore[arg-type]
 
 
 recipe_options = bundle(
@@ -77,33 +78,38 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
     if values_file.exists() and not (values_file.is_file() and values_file.read_bytes().startswith(_HEADING.encode())):
         raise UsageError(f"{values_file} exists, and this command did not write it; choose another name with --values.")
 
-    built = build_task_image(recipe, console.say)
-    measured = built.measured
-    values = build_values(built.task, built.reference, measured, trainers)
+    image = build_task_image(recipe, console.say)
+    measurements = image.measured
+    values = build_values(image.task, image.reference, measurements, trainers)
     write_atomically(values_file, [(_HEADING + write_data(values)).encode()])
     values_file.chmod(0o644)
 
     timeout_s = PARAMETERS["round_timeout"].default / 1000
-    if 2 * measured.training_s > timeout_s:
+    if 2 * measurements.training_s > timeout_s:  # training alone takes more than half of a round's default time
         console.warn(
-            f"One round of training took {measured.training_s:.0f} s, and rounds end after {timeout_s:.0f} s by "
-            f"default; set chain.roundTimeout to {3 * measured.training_s:.0f}s in your values."
+            f"One round of training took {measurements.training_s:.0f} s, and rounds end after {timeout_s:.0f} s by "
+            f"default; set chain.roundTimeout to {3 * measurements.training_s:.0f}s in your values."
         )
 
     limits = (
         f"{role} {values[role]['resources']['limits']['memory']}" for role in ("trainers", "validators", "genesis")
     )
     fields = (
-        ("image", built.reference),
-        ("task", f"{built.task}, code {measured.code[:12]}"),
-        ("parameters", f"{measured.parameters:,} trained, {measured.frozen:,} frozen"),
-        ("weights", f"{built.weights_bytes / 1e6:,.0f} MB"),
+        ("image", image.reference),
+        ("task", f"{image.task}, code {measurements.code[:12]}"),
+        ("parameters", f"{measurements.parameters:,} trained, {measurements.frozen:,} frozen"),
+        ("weights", f"{image.weights_bytes / 1e6:,.0f} MB"),
         ("memory limits", ", ".join(limits)),
         ("values", values_file),
     )
-    data = {"image": built.reference, "task": built.task, "values": str(values_file), **dataclasses.asdict(measured)}
+    data = {
+        "image": image.reference,
+        "task": image.task,
+        "values": str(values_file),
+        **dataclasses.asdict(measurements),
+    }
     hint = (
         f"The image contains a plug-in rule only if it is in {recipe.folder} or in the task's requirements.\n"
         f"Install it with: helm install NAME CHART -f {values_file} -f YOUR-VALUES (`flobc docs task-image`)"
     )
-    console.answer({**data, "weights_bytes": built.weights_bytes}, fields, hint=hint)
+    console.answer({**data, "weights_bytes": image.weights_bytes}, fields, hint=hint)

@@ -132,24 +132,24 @@ def forget(
 
     members = load_members(chain, key_files, trainer, state)
     height = state.core.height
-    before = height + 1 if before is None else before
+    before = height + 1 if before is None else before  # by default, all updates so far are forgotten
     if before > height + 1:
         raise UsageError(f"--before {before} is above the next block, {height + 1}; only existing updates can go.")
 
-    requests = [sign(Forget(get_chain_id(chain.genesis), key.public_key, before), key) for key in members]
+    requests = [sign(Forget(get_chain_id(chain.genesis), signer.public_key, before), signer) for signer in members]
     console.say("Waiting for a block that contains the request ...")
     state = chain.send(requests, is_asked, timeout_s)
 
-    is_in_force = all(get_forgotten_before(state, key.public_key) >= before for key in members)
+    is_in_force = all(get_forgotten_before(state, signer.public_key) >= before for signer in members)
     if is_in_force:
-        shown = f"The validators will forget updates from bases below {before} as soon as no block can use them."
+        message = f"The validators will forget updates from bases below {before} as soon as no block can use them."
     else:
-        names = ", ".join(state.get_name(key.public_key) for key in members)
-        shown = (
+        names = ", ".join(state.get_name(signer.public_key) for signer in members)
+        message = (
             f"Noted for {names}. All updates below {before} will be forgotten when {state.quorum} of "
             f"{show_count(len(state.validators), 'validator')} have asked for it."
         )
-    console.answer({"before": before, "in_force": is_in_force, "height": state.height}, shown)
+    console.answer({"before": before, "in_force": is_in_force, "height": state.height}, message)
 
 
 def is_asked(state: ChainState, request: Request) -> bool:
@@ -158,12 +158,13 @@ def is_asked(state: ChainState, request: Request) -> bool:
     return isinstance(request, Forget) and request_entry is not None and request_entry.before >= request.before
 
 
-def _read_heights(given: str) -> tuple[int, int]:
-    first, _, last = given.partition("-")
-    heights = int(first), int(last or first)
-    if not 1 <= heights[0] <= heights[1]:
+def _read_heights(heights: str) -> tuple[int, int]:
+    """Return the first and last height of a range such as ``10-20``. A single number is both."""
+    first_text, _, last_text = heights.partition("-")
+    first, last = int(first_text), int(last_text or first_text)
+    if not 1 <= first <= last:
         raise ValueError
-    return heights
+    return first, last
 
 
 HEIGHTS = ValueType("A-B", "two heights such as 10-20, the lower one first", _read_heights)
@@ -197,40 +198,44 @@ def grant_audit(
         raise UsageError("--out needs the secrets of the updates; give FLOBC_DATA/secrets with --secrets.")
 
     state = chain.read_state()
-    members = load_members(chain, key_files, None, state)
+    validators = load_members(chain, key_files, trainer=None, state=state)
     if last > state.height:
         raise UsageError(f"The chain has only {state.height} blocks; choose --blocks up to there.")
 
     requests = []
-    for validator in members:
+    for validator in validators:
         grant = build_grant(state, validator, auditor, first, last)
         if grant is not None:
             requests.append(sign(grant, validator))
     console.say("Waiting for a block that contains the approval ...")
     state = chain.send(requests, is_approved, timeout_s)
 
-    approvals = count_approvals(state, auditor, first, last)
-    data = {"approvals": approvals, "quorum": state.quorum, "in_force": approvals >= state.quorum}
-    if approvals < state.quorum:
-        shown = f"{approvals} validators approve this, but {state.quorum} must. Run this command again then."
-        console.answer(data, shown)
+    num_approvals = count_approvals(state, auditor, first, last)
+    data = {"approvals": num_approvals, "quorum": state.quorum, "in_force": num_approvals >= state.quorum}
+    if num_approvals < state.quorum:
+        message = f"{num_approvals} validators approve this, but {state.quorum} must. Run this command again then."
+        console.answer(data, message)
         return
     if out is None:
-        console.answer(data, f"{approvals} validators approve this, so it is in force.")
+        console.answer(data, f"{num_approvals} validators approve this, so it is in force.")
         return
 
-    known = read_secrets(chain, secrets, first, last)
-    create_private_file(out, "audit", encode_grant(get_chain_id(chain.genesis), auditor, known))
-    shown = f"{out} opens {show_count(len(known), 'update')} for {short_id(auditor)}, and for nobody else."
-    console.answer(data | {"out": str(out), "updates": len(known)}, shown)
+    update_secrets = read_secrets(chain, secrets, first, last)
+    create_private_file(out, "audit", encode_grant(get_chain_id(chain.genesis), auditor, update_secrets))
+    message = f"{out} opens {show_count(len(update_secrets), 'update')} for {short_id(auditor)}, and for nobody else."
+    console.answer(data | {"out": str(out), "updates": len(update_secrets)}, message)
 
 
 def build_grant(state: ChainState, validator: Identity, auditor: bytes, first: int, last: int) -> Grant | None:
     """Return a validator's unsigned approval, or None if its newest approval already says the same."""
-    before = state.core.grants.get(validator.public_key)
-    if before is not None and (before.auditor, before.first, before.last) == (auditor, first, last):
+    previous_grant = state.core.grants.get(validator.public_key)
+    if previous_grant is not None and (previous_grant.auditor, previous_grant.first, previous_grant.last) == (
+        auditor,
+        first,
+        last,
+    ):
         return None
-    number = 1 if before is None else before.number + 1
+    number = 1 if previous_grant is None else previous_grant.number + 1
     return Grant(state.chain, validator.public_key, number, auditor, first, last)
 
 
@@ -249,11 +254,11 @@ def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: 
             secrets = StoredSecrets([directory], get_chain_id(chain.genesis))
         blocks = [read_certified_block(reader, height) for height in range(first, last + 1)]
         updates = [decision.update for block in blocks for decision in block.body.decisions]
-        known = {update: secrets[update] for update in updates if update in secrets}
+        secrets_by_update = {update: secrets[update] for update in updates if update in secrets}
 
-    if not known:
+    if not secrets_by_update:
         raise UsageError("No secrets of these updates are stored; validators store them only with FLOBC_KEEP_UPDATES.")
-    return known
+    return secrets_by_update
 
 
 def is_approved(state: ChainState, request: Request) -> bool:

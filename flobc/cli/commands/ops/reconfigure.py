@@ -102,7 +102,7 @@ def propose(
     trainer: tuple[bytes, ...],
     sizes: str | None,
     known_to_differ: str | None,
-    named: str | None,
+    task_name: str | None,
     given: Given,
     console: Console,
 ) -> None:
@@ -112,24 +112,26 @@ def propose(
     """
     if bool(trainer) != (sizes is not None):
         raise UsageError("--trainer and --sizes need each other; give both, with one number for each key.")
-    by_trainer = match_sizes(trainer, sizes)
-    differing = None if known_to_differ is None else _read_keys("--known-to-differ", known_to_differ)
+    sizes_by_trainer = match_sizes(trainer, sizes)
+    differing_trainers = None if known_to_differ is None else _read_keys("--known-to-differ", known_to_differ)
 
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
-    steered = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
-    of_chain = {name: value for name, value in given.items() if name not in steered}
-    params = change_params(state.params, of_chain)
-    training = choose_training(state, steered, location.path, named, console) if steered else None
+
+    # Some options change how trainers train, and the others change the chain's params.
+    training_values = {name: value for name, value in given.items() if PARAMETERS[name].is_steerable}
+    chain_values = {name: value for name, value in given.items() if name not in training_values}
+    params = change_params(state.params, chain_values)
+    training = choose_training(state, training_values, location.path, task_name, console) if training_values else None
 
     changes = Changes(
         add_validators=[node.key for node in add_validator],
         remove_validators=remove_validator,
         add_trainers=[node.key for node in add_trainer],
         remove_trainers=remove_trainer,
-        sizes=by_trainer,
+        sizes=sizes_by_trainer,
         training=training,
-        known_to_differ=differing,
+        known_to_differ=differing_trainers,
         names={node.key: node.name for node in (*add_validator, *add_trainer) if node.name},
     )
     plan = build_plan(state, changes, params)
@@ -147,12 +149,16 @@ def _read_keys(name: str, given: str) -> list[bytes]:
 
 
 def choose_training(
-    state: ChainState, given: Given, root: Path | None, named: str | None, console: Console
+    state: ChainState, given: Given, root: Path | None, task_name: str | None, console: Console
 ) -> TrainSettings:
-    """Return the chain's training settings with the user's values. An operator need not have the task's code."""
+    """Return the chain's training settings, changed by the values that the user gave.
+
+    If the task's code is available, the new settings are checked against it. Otherwise there is only a warning,
+    because an operator need not have that code.
+    """
     task = None
     try:
-        require_named_task(state.genesis, root, named)
+        require_named_task(state.genesis, root, task_name)
         task = get_agreed_task(state.genesis.task, state.genesis.code)
     except (UsageError, DataError) as error:
         console.warn(f"It was not checked whether the task uses these training settings. {error}")
@@ -180,10 +186,10 @@ def approve(
     plan = load_plan_file(plan_file)
     state = chain.read_state()
     validate_plan(state, plan)
-    validators = load_members(chain, key_files, None, state)
+    validators = load_members(chain, key_files, trainer=None, state=state)
 
     if not yes:
-        print_plan(console, state, plan, {})
+        print_plan(console, state, plan, extra_fields={})
         raise UsageError("Nothing is approved yet; check the plan, then add --yes.")
 
     require_rules(plan.configuration.params)  # a validator without their code would stop when the plan takes effect
@@ -200,10 +206,10 @@ def approve(
         return
 
     with chain.open_ledger() as ledger:
-        after = wait_for_plan(chain.genesis, ledger, plan, timeout_s, console.say)
-    if after.configuration != plan.configuration or not is_carried_out(after, plan):
-        raise UsageError(f"Block {after.configured_at} carried out another plan; propose this one again.")
-    print_plan(console, state, plan, {"approved_by": len(validators), "in_force_after_block": after.configured_at})
+        new_state = wait_for_plan(chain.genesis, ledger, plan, timeout_s, console.say)
+    if new_state.configuration != plan.configuration or not is_carried_out(new_state, plan):
+        raise UsageError(f"Block {new_state.configured_at} carried out another plan; propose this one again.")
+    print_plan(console, state, plan, {"approved_by": len(validators), "in_force_after_block": new_state.configured_at})
 
 
 def is_carried_out(state: ChainState, plan: Plan) -> bool:
@@ -217,9 +223,9 @@ def is_carried_out(state: ChainState, plan: Plan) -> bool:
 def withdraw(chain: RunningChain, key_files: tuple[Path, ...], console: Console) -> None:
     """Withdraw a validator's approval. A plan that loses its quorum is not carried out."""
     state = chain.read_state()
-    validators = load_members(chain, key_files, None, state)
+    validators = load_members(chain, key_files, trainer=None, state=state)
     with chain.open_log() as log:
-        send_approvals(log, state, None, validators)
+        send_approvals(log, state, None, validators)  # approving no plan replaces the earlier approval
     console.answer({"withdrawn_by": len(validators)}, f"Withdrawn for {show_count(len(validators), 'validator')}.")
 
 
@@ -233,32 +239,42 @@ def status(location: ChainLocation, console: Console) -> None:
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
 
-    approved = {key: entry.plan.hex() for key, entry in state.core.approvals.items() if entry.plan}
-    approvals = {key.hex(): approved.get(key) for key in state.validators}
+    approved_plans = {key: entry.plan.hex() for key, entry in state.core.approvals.items() if entry.plan}
+    approvals = {key.hex(): approved_plans.get(key) for key in state.validators}
     scheduled = state.core.scheduled
     progress = None if scheduled is None else describe_progress(state, scheduled.plan)
-    changes = [item.header.height for item in state.reconfigurations]
-    data = {"height": state.height, "reconfigurations": changes, "approvals": approvals, "scheduled_plan": progress}
+    reconfiguration_heights = [reconfiguration.header.height for reconfiguration in state.reconfigurations]
+    data = {
+        "height": state.height,
+        "reconfigurations": reconfiguration_heights,
+        "approvals": approvals,
+        "scheduled_plan": progress,
+    }
     training = list_train_settings(decode_train_settings(state.configuration.training))
-    named = {key.hex(): state.get_name(key) for key in state.validators}
+    validator_names = {key.hex(): state.get_name(key) for key in state.validators}
 
     shown = [
         ("height", state.height),
-        ("reconfigured by", f"block {', '.join(map(str, changes))}" if changes else "no block"),
-        *((named[key], f"key {key}, {_describe_approval(plan)}") for key, plan in approvals.items()),
+        (
+            "reconfigured by",
+            f"block {', '.join(map(str, reconfiguration_heights))}" if reconfiguration_heights else "no block",
+        ),
+        *((validator_names[key], f"key {key}, {_describe_approval(plan)}") for key, plan in approvals.items()),
         ("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)),
         ("scheduled plan", progress or "none"),
     ]
-    console.answer({**data, "names": named, "training": training}, shown)
+    console.answer({**data, "names": validator_names, "training": training}, shown)
 
 
 def _describe_approval(plan: str | None) -> str:
     return f"approves plan {plan[:12]}" if plan else "no plan"
 
 
-def print_plan(console: Console, state: ChainState, plan: Plan, more: dict[str, object], hint: str = "") -> None:
-    """Print what a plan changes, followed by ``more``: as JSON, or one line per field."""
-    data = {"plan": compute_digest(plan).hex(), **describe_plan(state, plan), **more}
+def print_plan(
+    console: Console, state: ChainState, plan: Plan, extra_fields: dict[str, object], hint: str = ""
+) -> None:
+    """Print what a plan changes in ``state``, followed by ``extra_fields``: as JSON, or one line per field."""
+    data = {"plan": compute_digest(plan).hex(), **describe_plan(state, plan), **extra_fields}
     node_names = {key.hex(): name for key, name in name_planned(state, plan).items()}
 
     def name_node(text: str) -> str:

@@ -24,14 +24,14 @@ from flobc.text.formatting import show_count
 
 
 @command("rebuild-ledger", example="ops rebuild-ledger ledger-1:7100 --genesis chain --redis redis:6379")
-@argument("given", text("a path or an address", metavar="SOURCE"), required=False)
+@argument("source_argument", text("a path or an address", metavar="SOURCE"), required=False)
 @redis_option(required=True)
 @genesis_option()
 @kafka_option()
 @option("--validator-addresses", ADDRESSES, "with --kafka: validators that serve models, HOST:PORT,HOST:PORT")
 @flag("--wipe", "first delete this chain's data in Redis")
 def rebuild_ledger(
-    given: str | None,
+    source_argument: str | None,
     redis: str,
     genesis_path: Path | None,
     kafka: str | None,
@@ -44,7 +44,7 @@ def rebuild_ledger(
     SOURCE is an exported chain, a run, a system, or another ledger. Without it, the blocks are computed from the log
     in --kafka. A ledger and Kafka need --genesis.
     """
-    with closing(open_source(given, kafka, genesis_path, validator_addresses)) as source:
+    with closing(open_source(source_argument, kafka, genesis_path, validator_addresses)) as source:
         client = RedisClient(find_redis(redis, get_prefix(source.genesis)))
         check_server(client)
         if wipe:
@@ -53,10 +53,11 @@ def rebuild_ledger(
         stores = build_stores(client, source.genesis)
         with show_steps("rebuilding", console) as progress:
             report = rebuild(source, stores, progress)
-        beyond = stores.blocks.height - report.height
-        if beyond > 0:
+        num_newer_blocks = stores.blocks.height - report.height
+        if num_newer_blocks > 0:
             console.warn(
-                f"the store has {show_count(beyond, 'newer block')} that the source does not have; none was deleted"
+                f"the store has {show_count(num_newer_blocks, 'newer block')} that the source does not have; "
+                "none was deleted"
             )
         client.close()
 
@@ -71,23 +72,31 @@ def rebuild_ledger(
     console.answer(fields, fields.items())
 
 
-def open_source(given: str | None, kafka: str | None, genesis_path: Path | None, validators: str | None) -> ChainReader:
-    """Return the source to read the chain from.
+def open_source(
+    source_argument: str | None, kafka: str | None, genesis_path: Path | None, validators: str | None
+) -> ChainReader:
+    """Open the copy of the chain from which a ledger is rebuilt.
+
+    Args:
+        source_argument: The argument SOURCE: a path or the addresses of ledgers. It is None with ``--kafka``.
+        kafka: The address of the Kafka whose log gives the blocks, or None.
+        genesis_path: The value of ``--genesis``, against which the source is checked.
+        validators: The addresses of validators that serve models, which Kafka does not store.
 
     Raises:
         UsageError: If there is not exactly one source, or it lacks an option, or holds another chain.
         DataError: If a file cannot be read.
         TransientError: If the ledger or Kafka does not answer.
     """
-    if (given is None) == (kafka is None):
+    if (source_argument is None) == (kafka is None):
         raise UsageError("flobc ops rebuild-ledger needs one source: a path, a ledger's address, or --kafka ADDRESS.")
 
-    if given is not None and not parse_ledgers(given):
-        source = open_rebuild_source(expand_path(given))
+    if source_argument is not None and not parse_ledgers(source_argument):
+        source = open_rebuild_source(expand_path(source_argument))
         if genesis_path is not None and get_chain_id(read_genesis(genesis_path)) != get_chain_id(source.genesis):
             source.close()
             raise UsageError(
-                f"{given} holds chain {get_chain_id(source.genesis).hex()[:12]}, not the chain of --genesis."
+                f"{source_argument} holds chain {get_chain_id(source.genesis).hex()[:12]}, not the chain of --genesis."
             )
         return source
 
@@ -95,7 +104,7 @@ def open_source(given: str | None, kafka: str | None, genesis_path: Path | None,
         raise UsageError("--genesis PATH is missing; a chain from a server is checked against its genesis.")
     genesis = read_genesis(genesis_path)
     if kafka is None:
-        return LedgerReader(split_addresses(given or ""), find_tls(), genesis)
+        return LedgerReader(split_addresses(source_argument or ""), find_tls(), genesis)
 
     if validators is None:
         raise UsageError(

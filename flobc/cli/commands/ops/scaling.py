@@ -43,18 +43,23 @@ class ScalingTarget:
 
         if self.chart is None:
             return None
-        given = self.release
+        location = self.release
         return HelmRelease(
-            self.chart, given.found.name, given.found.namespace, timeout_s, given.kubeconfig, given.context
+            self.chart,
+            location.deployed.name,
+            location.deployed.namespace,
+            timeout_s,
+            location.kubeconfig,
+            location.context,
         )
 
-    def refuse_cluster_options(self, **more: str | None) -> None:
-        """Check that no option for Kubernetes is given, also none of ``more``.
+    def refuse_cluster_options(self, **other_options: str | None) -> None:
+        """Check that the user gave neither ``--release``, nor ``--chart``, nor any of ``other_options``.
 
         Raises:
-            UsageError: If one is given.
+            UsageError: If one of these options for Kubernetes is given.
         """
-        for name, value in ({"release": self.release.name, "chart": self.chart} | more).items():
+        for name, value in ({"release": self.release.name, "chart": self.chart} | other_options).items():
             if value is not None:
                 raise UsageError(
                     f"--{name} is only for a release on Kubernetes; leave it out, or give --release NAME instead of "
@@ -94,18 +99,20 @@ def scale(
 ) -> None:
     """Set the number of trainers or validators while the chain trains, and wait until that many run."""
     counts: dict[ScaledRole, int | None] = {"trainer": trainers, "validator": validators}
-    wanted = {role: count for role, count in counts.items() if count is not None}
-    if not wanted:
+    wanted_counts = {role: count for role, count in counts.items() if count is not None}
+    if not wanted_counts:
         raise UsageError("flobc ops scale needs a number of nodes; give --trainers N or --validators N.")
 
     scaler = build_scaler(target, timeout_s, console)
-    before = {role: scaler.get_replicas(role) for role in wanted}
-    local_scaler.scale(scaler, wanted, timeout_s)
+    previous_counts = {role: scaler.get_replicas(role) for role in wanted_counts}
+    local_scaler.scale(scaler, wanted_counts, timeout_s)
 
-    shown = "; ".join(f"{show_running(now, role)}, {before[role]} before" for role, now in wanted.items())
+    shown = "; ".join(
+        f"{show_running(new_count, role)}, {previous_counts[role]} before" for role, new_count in wanted_counts.items()
+    )
     coverage = find_coverage(target.root, target.release)
     hint = "" if coverage is None else f"Training data: {coverage.describe()}."
-    console.answer({"before": before, "now": wanted}, f"{shown}.", hint=hint)
+    console.answer({"before": previous_counts, "now": wanted_counts}, f"{shown}.", hint=hint)
 
 
 def show_running(count: int, role: str) -> str:
@@ -131,7 +138,7 @@ def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> S
         raise UsageError("Say what to scale: --dir DIR on this machine, or --release NAME on Kubernetes.")
     from flobc.adapters.kubernetes import KubernetesScaler  # noqa: PLC0415 - an optional package
 
-    release = target.release.found
+    release = target.release.deployed
     return KubernetesScaler(release.cluster, release.namespace, release.name, target.find_helm(timeout_s))
 
 
@@ -164,10 +171,10 @@ def load_test(
     from flobc.ops.load_test.timetable import describe_time_spent  # noqa: PLC0415
 
     plan = load_load_plan(plan_file)
-    with open_system(plan, target, ledger, kafka, keep, console) as system:
+    with open_system(plan, target, ledger=ledger, kafka=kafka, keep=keep, console=console) as system:
         run = run_load(plan, system, out, console.say)
 
-    finding = describe_finding(plan, run.results).replace("**", "")
+    finding = describe_finding(plan, run.results).replace("**", "")  # without Markdown's bold type
     lines = [
         f"The report is in {out / 'report.md'}.",
         finding,
@@ -180,7 +187,7 @@ def load_test(
 
 @contextmanager
 def open_system(
-    plan: LoadPlan, target: ScalingTarget, ledger: str | None, kafka: str | None, keep: bool, console: Console
+    plan: LoadPlan, target: ScalingTarget, *, ledger: str | None, kafka: str | None, keep: bool, console: Console
 ) -> Iterator[Target]:
     """Yield the system to measure: a release, a running system, or a new system to start.
 
@@ -189,13 +196,14 @@ def open_system(
     """
     from flobc.ops.load_test.targets import OwnSystem, RunningRelease, RunningSystem  # noqa: PLC0415 - optional packages
 
-    unread = [f"system.{name}" for name in plan.system.list_given()]
+    # These settings describe a system that the load test starts itself.
+    new_system_settings = [f"system.{name}" for name in plan.system.list_given()]
     if keep:
-        unread.append("--keep")
-    if unread and (target.root or target.release.name):
+        new_system_settings.append("--keep")
+    if new_system_settings and (target.root or target.release.name):
         raise UsageError(
-            f"A system that exists already is measured as it is; leave out {', '.join(unread)}, or let the load test "
-            "start its own system."
+            f"A system that exists already is measured as it is; leave out {', '.join(new_system_settings)}, or let "
+            "the load test start its own system."
         )
 
     if target.root is not None:
@@ -203,7 +211,7 @@ def open_system(
         yield RunningSystem(target.root, plan, console.say)
     elif target.release.name is not None:
         helm = target.find_helm(plan.ready_timeout_s)
-        yield RunningRelease(target.release.found, plan, console.say, ledger=ledger, kafka=kafka, helm=helm)
+        yield RunningRelease(target.release.deployed, plan, console.say, ledger=ledger, kafka=kafka, helm=helm)
     else:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         folder = Path(tempfile.mkdtemp(prefix="flobc-load-"))
@@ -213,5 +221,5 @@ def open_system(
             if keep:
                 console.say(f"The system's directory is in {folder}.")
             else:
-                with contextlib.suppress(OSError):  # not empty if it keeps a failed system
+                with contextlib.suppress(OSError):  # the folder is not empty if a failed system was left in it
                     folder.rmdir()
