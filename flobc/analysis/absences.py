@@ -77,16 +77,18 @@ def compute_attendance(params: ChainParams, core: CoreState) -> Attendance:
 
 
 def _find_cause(params: ChainParams, entry: TrainerEntry, height: int) -> str | None:
-    """Return the key of ``CAUSES`` that explains why a trainer is absent, or None if it takes part."""
-    quiet_rounds = height - (entry.last_decided_height or entry.admitted_height)
-    if quiet_rounds <= 0:
+    """Return the key of ``CAUSES`` that explains why a trainer is absent at a height, or None if it takes part."""
+    rounds_without_update = height - (entry.last_decided_height or entry.admitted_height)
+    if rounds_without_update <= 0:
         return None
 
     if entry.status is not Status.PRESENT:
         return entry.status.name.lower() if entry.status.has_left else "deadline"
 
-    # A round that needs only a majority has no deadline to miss. ``missed`` alone would also count faulty updates.
-    return "unknown" if min(entry.missed, quiet_rounds) >= params.sync.liveness_rounds else None
+    # If rounds close with a majority, a silent trainer misses no deadline and keeps its status, so count its missed
+    # rounds. ``entry.missed`` also counts faulty updates, so it is limited to the rounds without any update.
+    silent_rounds = min(entry.missed, rounds_without_update)
+    return "unknown" if silent_rounds >= params.sync.liveness_rounds else None
 
 
 def read_attendance(reader: ChainReader, height: int) -> Attendance:
@@ -95,24 +97,29 @@ def read_attendance(reader: ChainReader, height: int) -> Attendance:
     Raises:
         FlobcError: If the block is invalid, or if its state is neither stored nor follows from the log.
     """
-    if not height:
+    if height == 0:
         return Attendance(reader.genesis.trainers)
 
     block = reader.require_block(height)
     reader.light_client.require_certified(block.header, block.certificate)
 
-    stored = reader.state(block.header.state)
-    if stored is None and _has_all_trainers(reader, block):
+    stored_state = reader.state(block.header.state)
+    if stored_state is None and _has_all_trainers(reader, block):
         return Attendance(reader.genesis.trainers)
-    core = decode_state(stored, block.header.state) if stored else replay_core(reader, block.header)
+    core = decode_state(stored_state, block.header.state) if stored_state else replay_core(reader, block.header)
     return compute_attendance(reader.light_client.get_configuration(height + 1).params, core)
 
 
 def _has_all_trainers(reader: ChainReader, block: Block) -> bool:
-    """Return whether the members are those of the genesis, and each has an update in the block. This saves a replay."""
-    if reader.checkpoint is not None or block.header.configured_at or block.header.next_configuration:
+    """Return whether the trainers are still those of the genesis, and each of them has an update in the block.
+
+    If so, nobody is absent, and the caller need not replay the log to find that out.
+    """
+    is_reconfigured = block.header.configured_at or block.header.next_configuration
+    if reader.checkpoint is not None or is_reconfigured:  # after a checkpoint, the log may lack earlier joins
         return False
-    if {item.trainer for item in block.body.decisions} != set(reader.genesis.trainers):
+    if {decision.trainer for decision in block.body.decisions} != set(reader.genesis.trainers):
         return False
-    types = {record[0] for record in reader.records() if record}
-    return bool(types) and get_record_type(Join) not in types
+
+    record_types = {record[0] for record in reader.records() if record}  # a record's first byte is its type
+    return bool(record_types) and get_record_type(Join) not in record_types

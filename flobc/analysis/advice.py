@@ -60,9 +60,9 @@ def list_advice(notices: Sequence[Notice], annotations: Annotations) -> list[Adv
 
 def _join_names(names: Iterable[str]) -> str:
     """Return sorted names as ``a, b and c``. Those beyond ``MAX_SHOWN`` are only counted."""
-    listed = sorted(names)
-    if len(listed) > MAX_SHOWN:
-        listed[MAX_SHOWN:] = [f"{len(listed) - MAX_SHOWN} more"]
-    if len(listed) < 2:
-        return "".join(listed)
-    return f"{', '.join(listed[:-1])} and {listed[-1]}"
+    sorted_names = sorted(names)
+    if len(sorted_names) > MAX_SHOWN:
+        sorted_names[MAX_SHOWN:] = [f"{len(sorted_names) - MAX_SHOWN} more"]
+    if len(sorted_names) < 2:
+        return "".join(sorted_names)
+    return f"{', '.join(sorted_names[:-1])} and {sorted_names[-1]}"

@@ -108,7 +108,10 @@ def find_obstacle(params: ChainParams) -> str | None:
 
 
 def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
-    """Return the trainer and the account of each decision of a certified block."""
+    """Return, for each decision of a certified block, the update's trainer and an account with the update's value.
+
+    An update is worth 0 if it was not scored, or if the block took no step.
+    """
     decisions = block.body.decisions
     values = np.zeros((len(block.header.validators), len(decisions)))
     if block.body.passes and block.body.scored and block.header.model_step is not None:
@@ -123,17 +126,25 @@ def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
 
 
 def _estimate_values(block: Block) -> Floats:
-    """Return each validator's estimate for each scored update, with the shape (validators, updates)."""
+    """Return each validator's estimate of how much each scored update lowered the loss.
+
+    A validator divides the fall of its loss among the updates. With ``length = share * norm``, an update gets
+    ``fall * length * novelty / sum(length * max(|score|, |novelty|))``, where the sum runs over all scored updates.
+
+    Returns:
+        The estimates, with the shape (validators, updates).
+    """
     body = block.body
     lengths = np.array([float(body.decisions[index].share * body.headers[index].norm) for index in body.scored])
 
     estimates = {}
-    for key, measured in body.passes[-1].measurements.items():
-        parent, model = read_losses((measured.parent, measured.model))
-        # A parent without a finite loss has the largest possible one, which would outweigh all other blocks.
-        fall = max(parent - model, 0) if parent < np.finfo(np.float32).max else 0
-        sizes = np.maximum(np.abs(measured.scores), np.abs(measured.novelties))
-        estimates[key] = fall * lengths * measured.novelties / (lengths @ sizes or 1)
+    for validator, measurement in body.passes[-1].measurements.items():
+        parent_loss, model_loss = read_losses((measurement.parent, measurement.model))
+        # A loss that is not finite is stored as the largest float. A fall from there would outweigh all other blocks.
+        fall = max(parent_loss - model_loss, 0) if parent_loss < np.finfo(np.float32).max else 0
+        magnitudes = np.maximum(np.abs(measurement.scores), np.abs(measurement.novelties))
+        total = lengths @ magnitudes or 1  # if the sum is 0, so are all numerators
+        estimates[validator] = fall * lengths * measurement.novelties / total
     return _fill_absent(block.header.validators, estimates)
 
 
@@ -172,9 +183,9 @@ class ContributionTotals:
 
     def rank(self) -> tuple[Contribution, ...]:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""
-        ranked = [_sum_configurations(key, list(own.values())) for key, own in self._accounts.items()]
-        ranked.sort(key=lambda item: (-item.value, item.trainer))
-        return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(ranked, 1))
+        ranked = [_sum_configurations(key, list(accounts.values())) for key, accounts in self._accounts.items()]
+        ranked.sort(key=lambda contribution: (-contribution.value, contribution.trainer))
+        return tuple(dataclasses.replace(contribution, rank=rank) for rank, contribution in enumerate(ranked, 1))
 
     def build_statement(self, first: int, last: int, missing: Iterable[int] = ()) -> Statement:
         """Return the statement for the added blocks.
@@ -199,30 +210,35 @@ def _find_spans(heights: Iterable[int]) -> tuple[tuple[int, int], ...]:
 
 
 def _sum_configurations(trainer: bytes, accounts: Sequence[Account]) -> Contribution:
-    """Return a trainer's line without its rank. The errors of different configurations count as independent."""
-    trimmed = [_trim(item.values, get_fault_tolerance(len(item.values))) for item in accounts]
-    errors = [error for _, error in trimmed if error is not None]
+    """Return a trainer's contribution from its accounts, one for each configuration. The caller sets the rank.
+
+    The value is the sum of the accounts' trimmed means. Their standard errors are combined as independent errors.
+    """
+    trimmed_means = [_trim(account.values, get_fault_tolerance(len(account.values))) for account in accounts]
+    errors = [error for _, error in trimmed_means if error is not None]
     return Contribution(
         rank=0,
         trainer=trainer,
-        value=math.fsum(value for value, _ in trimmed),
+        value=math.fsum(value for value, _ in trimmed_means),
         error=math.hypot(*errors) if errors else None,
-        updates=sum(item.updates for item in accounts),
-        used=sum(item.used for item in accounts),
+        updates=sum(account.updates for account in accounts),
+        used=sum(account.used for account in accounts),
     )
 
 
-def _trim(values: Floats, faulty: int) -> tuple[float, float | None]:
-    """Return the mean without the ``faulty`` lowest and highest values, and its standard error.
+def _trim(values: Floats, num_faulty: int) -> tuple[float, float | None]:
+    """Return the mean without the ``num_faulty`` lowest and highest values, and its standard error.
 
     The error follows from the winsorised variance, as in Tukey and McLaughlin, Sankhya A 25, 1963.
     """
-    ordered = sorted(values.tolist())
-    kept = ordered[faulty : len(ordered) - faulty]
-    mean = math.fsum(kept) / len(kept)
-    if len(kept) < 2:
+    sorted_values = sorted(values.tolist())
+    middle_values = sorted_values[num_faulty : len(sorted_values) - num_faulty]
+    mean = math.fsum(middle_values) / len(middle_values)
+    if len(middle_values) < 2:
         return mean, None
 
-    winsorised = [kept[0]] * faulty + kept + [kept[-1]] * faulty
+    winsorised = [middle_values[0]] * num_faulty + middle_values + [middle_values[-1]] * num_faulty
     centre = math.fsum(winsorised) / len(winsorised)
-    return mean, math.sqrt(math.fsum((value - centre) ** 2 for value in winsorised) / (len(kept) * (len(kept) - 1)))
+    return mean, math.sqrt(
+        math.fsum((value - centre) ** 2 for value in winsorised) / (len(middle_values) * (len(middle_values) - 1))
+    )

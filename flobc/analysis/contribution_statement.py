@@ -44,17 +44,17 @@ def read_statement(
         last = reader.height
 
     totals = ContributionTotals(reader.genesis)
-    missing = list(range(first, min(reader.first, last + 1)))
+    missing_heights = list(range(first, min(reader.first, last + 1)))  # the blocks before the oldest one that is stored
     for height in range(max(first, reader.first), last + 1):
         block = reader.block(height)
         if block is None or not has_body(block):
-            missing.append(height)
+            missing_heights.append(height)
         else:
             totals.add(estimate_block(require_certified(reader.light_client, block, height)))
         if progress is not None:
             progress(height - first + 1, last - first + 1)
 
-    return totals.build_statement(first, last, missing)
+    return totals.build_statement(first, last, missing_heights)
 
 
 def describe_statement(statement: Statement) -> dict[str, object]:

@@ -62,7 +62,10 @@ class Progress(NamedTuple):
 
 
 def read_progress(block: Block, losses: Sequence[float]) -> Progress | None:
-    """Return what a block with these validators' ``losses`` says, or None without any, as without joint scoring."""
+    """Return what a block says about the training, given the validators' relative ``losses`` of its parent's model.
+
+    Return None if there are no losses, as on a chain without joint scoring.
+    """
     if not losses:
         return None
     scores = [block.body.decisions[index].score / SCORE_ONE for index in block.body.scored]
@@ -73,28 +76,28 @@ def read_progress(block: Block, losses: Sequence[float]) -> Progress | None:
 
 def has_converged(recent: Sequence[Progress | None]) -> bool:
     """Return whether the model is good and no longer improves. ``recent`` has an item for each of the last blocks."""
-    measured = [progress for progress in recent[-BLOCKS:] if progress is not None]
-    if len(recent) < BLOCKS or len(measured) < _MIN_MEASURED:
+    measured_blocks = [progress for progress in recent[-BLOCKS:] if progress is not None]
+    if len(recent) < BLOCKS or len(measured_blocks) < _MIN_MEASURED:
         return False
-    # Other validators have other data, and other rules may end a stall.
-    if measured[0].configured_at != measured[-1].configured_at:
-        return False
-
-    # The usual new loss is compared with the lowest old one, so that noise does not look like progress.
-    half = len(measured) // 2
-    lowest = min(progress.loss for progress in measured[:half])
-    level = median(progress.loss for progress in measured[half:])
-    if lowest - level > max(_NEGLIGIBLE_LOSS, _LEAST_FALL * min(level, 1 - level)):
+    # Losses are not comparable across a reconfiguration: new validators have other data, and new rules may end a stall.
+    if measured_blocks[0].configured_at != measured_blocks[-1].configured_at:
         return False
 
-    scores = [progress.score for progress in measured if progress.score is not None]
-    if not scores:
-        return level < _GOOD_MASKED_LOSS
-    return abs(fmean(scores)) < _MAX_SCORE and (level < _GOOD_LOSS or _is_steady(measured))
+    # Compare the median loss of the newer half with the lowest of the older half, so that noise is not seen as a fall.
+    half = len(measured_blocks) // 2
+    lowest_old_loss = min(progress.loss for progress in measured_blocks[:half])
+    new_loss = median(progress.loss for progress in measured_blocks[half:])
+    if lowest_old_loss - new_loss > max(_NEGLIGIBLE_LOSS, _LEAST_FALL * min(new_loss, 1 - new_loss)):
+        return False
+
+    scores = [progress.score for progress in measured_blocks if progress.score is not None]
+    if not scores:  # the updates are masked
+        return new_loss < _GOOD_MASKED_LOSS
+    return abs(fmean(scores)) < _MAX_SCORE and (new_loss < _GOOD_LOSS or _is_steady(measured_blocks))
 
 
 def _is_steady(measured: Sequence[Progress]) -> bool:
-    """Return whether a model that is far from perfect has learnt something, and full steps keep its loss level."""
+    """Return whether the loss is clearly below a constant answer's, and stays level while the backstop rarely acts."""
     highest = max(progress.loss for progress in measured)
     lowest = min(progress.loss for progress in measured)
     backstop_share = fmean(progress.has_backstop for progress in measured)
@@ -137,8 +140,8 @@ def describe_convergence(
 
     Args:
         height: The chain's newest block.
-        commands: How to name the chain.
-        annotations: Say whether the training has ended already, or is a study's, which its sites have fixed.
+        commands: The words with which commands name the chain and end its training.
+        annotations: The chain's planned rounds and its study. A study gets no advice, because its settings are fixed.
         coverage: How much of the training data has a trainer, or None if the caller does not know.
     """
     evidence = f"the validators' loss has not fallen in the {BLOCKS} blocks up to {height}"

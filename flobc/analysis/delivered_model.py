@@ -17,29 +17,33 @@ from flobc.protocol.joint_scoring import read_loss
 
 
 def choose_height(reader: ChainReader) -> int:
-    """Return the height of the model to deliver.
+    """Return the height of the model to deliver: the last model if its mean loss is lower, or else the best model.
+
+    The best model is the one with the lowest median loss. Only validators that measured both models are compared.
 
     Raises:
         VerificationError: If a block is not certified.
         DataError: If a block is missing.
     """
-    last = reader.height
+    last_height = reader.height
     try:
-        best = find_best(reader).height
+        best_height = find_best(reader).height
     except DataError:  # no validator has measured a model
-        return last
+        return last_height
 
     # A block measures its parent's model, so the losses of the best model are in the block after it.
-    after_best = read_certified_block(reader, best + 1).body
-    final = read_certified_block(reader, last).body
-    if not (after_best.passes and final.passes):
-        return last if best + 1 == last else best  # the loss was still falling
+    body_after_best = read_certified_block(reader, best_height + 1).body
+    last_body = read_certified_block(reader, last_height).body
+    if not (body_after_best.passes and last_body.passes):
+        # The blocks have no losses of single validators. If the best model is the newest one that was measured, the
+        # loss was still falling, so take the last model.
+        return last_height if best_height + 1 == last_height else best_height
 
-    of_best = after_best.passes[-1].measurements
-    has_step = any(decision.share for decision in final.decisions)
-    rises = []
-    for validator, measurement in final.passes[-1].measurements.items():
-        if validator in of_best:
+    best_measurements = body_after_best.passes[-1].measurements
+    has_step = any(decision.share for decision in last_body.decisions)
+    loss_changes = []
+    for validator, measurement in last_body.passes[-1].measurements.items():
+        if validator in best_measurements:
             last_loss = read_loss(measurement.model if has_step else measurement.parent)
-            rises.append(last_loss - read_loss(of_best[validator].parent))
-    return last if fsum(rises) < 0 else best
+            loss_changes.append(last_loss - read_loss(best_measurements[validator].parent))
+    return last_height if fsum(loss_changes) < 0 else best_height

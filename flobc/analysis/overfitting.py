@@ -15,9 +15,13 @@ _CLEAR_RISE = 1 / 10
 
 
 class Losses(NamedTuple):
-    """The validators' losses of the model of ``height``, and their mean loss of a ``constant`` answer, if known.
+    """The validators' losses of one model.
 
-    If a block has no single losses, ``mean`` repeats the median.
+    Attributes:
+        height: The model's height.
+        median: The median of the validators' losses.
+        mean: Their mean. It repeats the median if the block does not list each validator's loss.
+        constant: The validators' mean loss of a constant answer, or None if it is unknown.
     """
 
     height: int
@@ -27,18 +31,20 @@ class Losses(NamedTuple):
 
 
 def read_losses(block: Block) -> Losses | None:
-    """Return what a block states about its parent's model, or None."""
+    """Return the validators' losses of the model before this block, or None if the block's header has no loss."""
     if block.header.loss is None:
         return None
+    parent_height = block.height - 1
     median = block.header.loss / SCORE_ONE
 
-    measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
-    if not measured:
-        return Losses(block.height - 1, median, median, None)
+    measurements = block.body.passes[-1].measurements.values() if block.body.passes else ()
+    if not measurements:  # only the header's median is known, so it stands in for the mean
+        return Losses(parent_height, median=median, mean=median, constant=None)
 
-    mean = statistics.fmean(read_loss(own.parent) for own in measured) / 2**LOSS_UNIT_BITS
-    constant = statistics.fmean(read_loss(own.constant) for own in measured) / 2**LOSS_UNIT_BITS
-    return Losses(block.height - 1, median, mean, constant or None)
+    mean = statistics.fmean(read_loss(measurement.parent) for measurement in measurements) / 2**LOSS_UNIT_BITS
+    constant = statistics.fmean(read_loss(measurement.constant) for measurement in measurements) / 2**LOSS_UNIT_BITS
+    has_constant_answer = constant != 0  # 0 is the default of a measurement without this loss
+    return Losses(parent_height, median=median, mean=mean, constant=constant if has_constant_answer else None)
 
 
 def describe_rise(first: Losses, best: Losses, last: Losses) -> str | None:
@@ -61,11 +67,12 @@ def list_overfitting_advice(blocks: Sequence[Block], best_height: int) -> list[s
     >>> list_overfitting_advice([], best_height=0)
     []
     """
-    child = next((block for block in blocks if block.height == best_height + 1), None)
-    if child is None or not best_height:  # a model that never improved has another problem than overfitting
+    # The losses of a model are in the block that follows it.
+    block_after_best = next((block for block in blocks if block.height == best_height + 1), None)
+    if block_after_best is None or best_height == 0:  # a model that never improved has another problem than overfitting
         return []
 
-    first, best, last = map(read_losses, (blocks[0], child, blocks[-1]))
+    first, best, last = map(read_losses, (blocks[0], block_after_best, blocks[-1]))
     if first is None or best is None or last is None or not _is_clear_rise(first, best, last):
         return []
     return [

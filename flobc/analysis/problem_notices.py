@@ -68,14 +68,14 @@ _STEADY_ROUNDS = 3
 """Fewer losses show no convergence, so an attack in the last two rounds would not be reported."""
 
 _CHECK = "Check this site's codes, units and labels."
-_SITE_DATA = {
+_SITE_DATA_SENTENCES = {
     "misfit": f"The model does not fit the data of {{}}: its loss is far above that of the other sites. {_CHECK}",
     "misfit_and_lost_share": "The model does not fit the data of {}, and its updates get less than half of the share "
     f"that its size would give. {_CHECK}",
     "long_first_update": "The first update of {} was far longer than those of the other sites. Check the units of "
     "this site's inputs.",
 }
-_LEFT_OUT = {
+_LEFT_OUT_REASONS = {
     "harm": "validators gave them, or its earlier ones, low scores. Check its labels and "
     "preprocessing. If these are right, its data may be of a kind that too few validators have; give "
     "validators some of it",
@@ -87,7 +87,7 @@ _LEFT_OUT = {
     "too_few": "fewer updates than the agreed minimum were usable, so the model took no step. Fix what keeps the "
     "other updates out, or train with more sites or a lower minimum",
 }
-_SMALL = {
+_SMALL_SHARE_REASONS = {
     "clipped": "they are much longer than the others and are shortened. This also happens to an honest site once the "
     "model fits the other sites' data. If it does not yet, check the scale of this site's data",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
@@ -196,7 +196,7 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     """Return the findings of a certified block, under the params that were in force for it."""
     decisions = block.body.decisions
     shares = {decision.trainer: decision.share for decision in decisions if decision.share}
-    small = _find_small_shares(params.weights, block) if shares else {}
+    small_shares = _find_small_shares(params.weights, block) if shares else {}
     slowing = {key: count for key, count in _find_slowing(block).items() if key not in params.scoring.known_to_differ}
     parent_losses = [parent for parent, _ in _list_relative_losses(block)]
 
@@ -205,8 +205,8 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
         is_scored=bool(block.body.passes),
         has_backstop=block.header.backstop > Backstop.PLAIN_STEP,  # a plain step is what FedAvg would take
         left_out=_find_left_out(block, served=shares),
-        small=small,
-        served=tuple(key for key in shares if key not in small),
+        small=small_shares,
+        served=tuple(key for key in shares if key not in small_shares),
         opposed=tuple(decision.trainer for decision in decisions if decision.is_scored and decision.score < 0),
         large_claims=_read_large_claims(params.weights, block),
         losses=read_losses(block),
@@ -218,10 +218,11 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
 
 
 def _find_left_out(block: Block, served: Container[bytes]) -> dict[bytes, str]:
-    """Return the cause for each trainer that has an update in the block, but is not among the ``served`` ones."""
+    """Return, by trainer, why its update in the block got no share. Trainers in ``served`` have a share."""
     left_out = {}
     for decision in block.body.decisions:
         cause = _explain_exclusion(decision)
+        # A round that only records masking keys uses no update. ``_find_masked_stalls`` reports such rounds.
         has_own_notice = cause == "too_few" and block.header.closing is Closing.KEYS
         if decision.trainer not in served and cause is not None and not has_own_notice:
             left_out[decision.trainer] = cause
@@ -237,7 +238,11 @@ def _read_large_claims(params: WeightParams, block: Block) -> dict[bytes, int]:
 
 
 def _list_relative_losses(block: Block) -> list[tuple[float, float]]:
-    """Return each validator's losses of the parent and of the last pass's model, where a constant answer has 1."""
+    """Return each validator's relative losses of the parent's model and of the model in the block's last scoring pass.
+
+    A relative loss is ``1 + (loss - constant) / |constant|``, so a constant answer has 1. A validator that reports no
+    loss of a constant answer is left out.
+    """
     if not block.body.passes:
         return []
 
@@ -252,21 +257,29 @@ def _list_relative_losses(block: Block) -> list[tuple[float, float]]:
 
 
 def _find_slowing(block: Block) -> dict[bytes, int]:
-    """Return the value of ``BlockSymptoms.slowing``. A long update counts twice, so that a late attack shows too."""
+    """Return the trainers whose updates worked against the majority while the model was still poor.
+
+    Each trainer maps to how often this round counts against it: twice if its update was unusually long, so that an
+    attack in the last rounds shows too, and otherwise once.
+    """
     losses = _list_relative_losses(block)
-    scored = [(block.body.decisions[index], block.body.headers[index].norm) for index in block.body.scored]
-    if not losses or not scored or median_high(decision.score for decision, _ in scored) <= 0:
+    scored_updates = [(block.body.decisions[index], block.body.headers[index].norm) for index in block.body.scored]
+    if not losses or not scored_updates:
+        return {}
+    if (
+        median_high(decision.score for decision, _ in scored_updates) <= 0
+    ):  # there is no helpful majority to work against
         return {}
 
-    loss = median_high(model for _, model in losses)
-    fall = median_low(parent - model for parent, model in losses)
-    is_slow = loss > _POOR_LOSS and fall < _LEAST_PROGRESS
-    long_norm = _LONG_UPDATE * median_low(norm for _, norm in scored)
+    model_loss = median_high(model for _, model in losses)
+    loss_fall = median_low(parent - model for parent, model in losses)
+    is_slow = model_loss > _POOR_LOSS and loss_fall < _LEAST_PROGRESS
+    long_norm = _LONG_UPDATE * median_low(norm for _, norm in scored_updates)
 
     slowing = {}
-    for decision, norm in scored:
+    for decision, norm in scored_updates:
         is_long = norm > long_norm
-        if decision.score < 0 and (is_slow or (is_long and loss > _FAIR_LOSS)):
+        if decision.score < 0 and (is_slow or (is_long and model_loss > _FAIR_LOSS)):
             slowing[decision.trainer] = 2 if is_long else 1
     return slowing
 
@@ -275,19 +288,21 @@ def _explain_masked_stall(block: Block) -> str | None:
     """Return the key of ``_MASKED_STALLS`` for a round with secure aggregation that changed nothing, or None."""
     body = block.body
     if block.header.closing is Closing.KEYS:
-        return "masking_keys" if block.height > 1 else None
+        return "masking_keys" if block.height > 1 else None  # recording the keys in the first block is normal
     if body.unmasking is None:
         return "masked_steps" if any(item.reason is Reason.NOT_UNMASKED for item in body.decisions) else None
 
-    # False peaks can widen the ranges until all updates are rounded to 0.
-    is_unchanged = all(own.model == own.parent for done in body.passes[-1:] for own in done.measurements.values())
+    # A step can also leave the loss exactly as it was: trainers that report false peak values can widen the range of
+    # the masked numbers until all updates are rounded to 0.
+    measurements = body.passes[-1].measurements.values() if body.passes else ()
+    is_unchanged = all(measurement.model == measurement.parent for measurement in measurements)
     return "masked_steps" if is_unchanged or block.header.backstop is Backstop.NO_STEP else None
 
 
 def _has_learnt(block: Block) -> bool:
     """Return whether at least half of the validators find the parent's model better than a constant answer."""
-    measured = block.body.passes[-1].measurements.values() if block.body.passes else ()
-    losses = [(read_loss(own.constant), read_loss(own.parent)) for own in measured]
+    measurements = block.body.passes[-1].measurements.values() if block.body.passes else ()
+    losses = [(read_loss(measurement.constant), read_loss(measurement.parent)) for measurement in measurements]
     return 2 * sum(_is_clearly_below(loss, constant) for constant, loss in losses) >= len(losses)
 
 
@@ -331,15 +346,15 @@ def _decode_keys(by_hex: Mapping[str, Any]) -> dict[bytes, Any]:
     return {bytes.fromhex(key): value for key, value in by_hex.items()}
 
 
-def _explain_exclusion(item: Decision) -> str | None:
+def _explain_exclusion(decision: Decision) -> str | None:
     """Return why an update has no share, or None if that needs no notice about its trainer."""
-    if item.reason in (Reason.LOW_SCORE, Reason.LOW_TRUST):
+    if decision.reason in (Reason.LOW_SCORE, Reason.LOW_TRUST):
         return "harm"
-    if item.reason is Reason.FAULT:
-        return "too_long" if item.fault is Fault.NORM_BOUND else "fault"
-    if item.reason in (Reason.DUPLICATE, Reason.TOO_FEW):
-        return item.reason.name.lower()
-    return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(item.treatment)
+    if decision.reason is Reason.FAULT:
+        return "too_long" if decision.fault is Fault.NORM_BOUND else "fault"
+    if decision.reason in (Reason.DUPLICATE, Reason.TOO_FEW):
+        return decision.reason.name.lower()
+    return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(decision.treatment)
 
 
 class _SizedUpdate(NamedTuple):
@@ -352,49 +367,54 @@ class _SizedUpdate(NamedTuple):
 
 def _list_sizes(params: WeightParams, block: Block) -> list[_SizedUpdate]:
     """Return each scored update of a block with its sizes."""
-    agreed = get_agreed_sizes(params)
-    scored = []
+    agreed_sizes = get_agreed_sizes(params)
+    scored_decisions = []
     standings = []
     for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
         if decision.is_scored:
-            scored.append(decision)
-            standings.append(Standing(1, max(1, header.num_examples), agreed.get(decision.trainer, 0)))
+            scored_decisions.append(decision)
+            standings.append(Standing(1, max(1, header.num_examples), agreed_sizes.get(decision.trainer, 0)))
 
     counted_sizes = count_sizes(params, standings, standings)
     return [
-        _SizedUpdate(decision, standing.agreed or standing.num_examples, counted)
-        for decision, standing, counted in zip(scored, standings, counted_sizes, strict=True)
+        _SizedUpdate(decision, standing.agreed or standing.num_examples, counted_size)
+        for decision, standing, counted_size in zip(scored_decisions, standings, counted_sizes, strict=True)
     ]
 
 
 def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
-    """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
-    used = [update for update in _list_sizes(params, block) if update.decision.share]
-    total_size = sum(update.size for update in used)
-    total_counted = sum(update.counted for update in used)
-    total_share = sum(update.decision.share for update in used)
-    total_weight = sum(update.decision.weight for update in used)
-    largest_clip = max(1, *(update.decision.clip for update in used))
+    """Return the trainers whose share of the block's step is far below their share of the examples, each with a cause.
+
+    A cause is a key of ``_SMALL_SHARE_REASONS``. Only updates that have a share are compared.
+    """
+    used_updates = [update for update in _list_sizes(params, block) if update.decision.share]
+    total_size = sum(update.size for update in used_updates)
+    total_counted = sum(update.counted for update in used_updates)
+    total_share = sum(update.decision.share for update in used_updates)
+    total_weight = sum(update.decision.weight for update in used_updates)
+    largest_clip = max(1, *(update.decision.clip for update in used_updates))
     is_fitted = max((parent for parent, _ in _list_relative_losses(block)), default=1) < _FITTED_LOSS
 
     causes = {}
-    for decision, size, counted in used:
-        expected = size / total_size
-        if params.weight_by != "equal":  # what the limit on claims takes away has its own notice
-            expected = min(expected, counted / total_counted)
-        clipped = decision.clip / largest_clip
-        excused = clipped if is_fitted else 1
-        if decision.share >= SMALL_SHARE * expected * excused * total_share:
+    for decision, size, counted_size in used_updates:
+        expected_share = size / total_size
+        if params.weight_by != "equal":  # a share that is lost to the limit on claimed sizes has its own notice
+            expected_share = min(expected_share, counted_size / total_counted)
+
+        # Once the model fits the data, the lengths of updates say nothing, so a share lost to clipping is excused.
+        relative_clip = decision.clip / largest_clip
+        excused_factor = relative_clip if is_fitted else 1
+        if decision.share >= SMALL_SHARE * expected_share * excused_factor * total_share:
             continue
 
         # The cause is the factor that lowered the share most.
         share_before_rule = max(1, decision.weight * decision.discount * decision.clip)
         factors = {
-            "clipped": 1 if is_fitted else clipped,
+            "clipped": 1 if is_fitted else relative_clip,
             "stale": decision.discount / FACTOR_ONE,
             "reweighted": decision.share * FACTOR_ONE**2 / share_before_rule,
-            "equal": counted / total_counted / expected,
-            "trust": decision.weight * total_counted / max(1, total_weight * counted),
+            "equal": counted_size / total_counted / expected_share,
+            "trust": decision.weight * total_counted / max(1, total_weight * counted_size),
         }
         causes[decision.trainer] = min(factors, key=factors.__getitem__)
     return causes
@@ -410,26 +430,35 @@ def find_notices(
         table: The table of sites, or None if the chain has no sites.
         is_converged: Whether the model has converged. Then it is normal that sums of masked updates are refused.
     """
-    of_chain = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
+    chain_notices = _find_masked_stalls(recent) or _find_backstop(recent) or _find_no_progress(recent)
     if is_converged:
-        of_chain = [notice for notice in of_chain if notice.cause != "masked_steps"]
+        chain_notices = [notice for notice in chain_notices if notice.cause != "masked_steps"]
 
-    of_sites = list_site_notices(table)
-    named = {key for notice in of_sites for key in notice.parties}
+    site_notices = list_site_notices(table)
+    flagged_trainers = {key for notice in site_notices for key in notice.parties}
 
-    # Honest sites lose weight once the model fits them. That needs no attention if it is so, or is expected.
-    excused = set(named)
+    # An honest site loses weight once the model fits its data. So low trust or clipping gets no notice at a site that
+    # the model fits, that is known to differ, or that already has a notice about its data.
+    excused_trainers = set(flagged_trainers)
     if table is not None:
         for row in table.rows:
             is_fitted = row.validation_loss is not None and row.finding is None
             if is_fitted or row.is_known_to_differ:
-                excused.add(bytes.fromhex(row.trainer))
-    explained = {"harm": named, "trust": excused, "clipped": excused}
-    of_trainers = [
-        notice for notice in _find_trainer_notices(recent) if notice.parties[0] not in explained.get(notice.cause, ())
+                excused_trainers.add(bytes.fromhex(row.trainer))
+    exempt_by_cause = {"harm": flagged_trainers, "trust": excused_trainers, "clipped": excused_trainers}
+    trainer_notices = [
+        notice
+        for notice in _find_trainer_notices(recent)
+        if notice.parties[0] not in exempt_by_cause.get(notice.cause, ())
     ]
 
-    return of_chain + of_sites + _find_slowed(recent, named) + of_trainers + _find_large_claims(recent)
+    return (
+        chain_notices
+        + site_notices
+        + _find_slowed(recent, flagged_trainers)
+        + trainer_notices
+        + _find_large_claims(recent)
+    )
 
 
 def list_site_notices(table: SiteTable | None) -> list[Notice]:
@@ -439,8 +468,8 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
 
     notices = []
     for row in table.rows:
-        if row.finding is not None and row.finding in _SITE_DATA and not row.is_known_to_differ:
-            sentences = _SITE_DATA[row.finding]
+        if row.finding is not None and row.finding in _SITE_DATA_SENTENCES and not row.is_known_to_differ:
+            sentences = _SITE_DATA_SENTENCES[row.finding]
             if table.can_mark and row.finding != "misfit":
                 sentences += " If its data is right, train again with --known-to-differ {}."
             if len(table.rows) == 2:
@@ -452,7 +481,7 @@ def list_site_notices(table: SiteTable | None) -> list[Notice]:
 def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return a notice if most rounds with secure aggregation take no step.
 
-    Unlike a short step, this needs a notice however much the model has learnt, because nothing else will end it.
+    The notice is given even if the model has already learnt much, because such a stall does not end by itself.
     """
     causes = Counter(symptoms.masked_stall for symptoms in recent if symptoms.masked_stall)
     if not is_repeated(causes.total(), len(recent)):
@@ -466,15 +495,16 @@ def _find_masked_stalls(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 def _find_backstop(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return a notice if the backstop keeps shortening the steps of a model that has learnt little."""
-    scored = [symptoms for symptoms in recent if symptoms.is_scored]
-    stopped = sum(symptoms.has_backstop and not symptoms.has_learnt for symptoms in scored)
-    if not is_repeated(stopped, len(scored)):
+    scored_rounds = [symptoms for symptoms in recent if symptoms.is_scored]
+    num_stops = sum(symptoms.has_backstop and not symptoms.has_learnt for symptoms in scored_rounds)
+    if not is_repeated(num_stops, len(scored_rounds)):
         return []
 
     sentences = (
-        f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, and validators "
-        "do not find the model clearly better than a constant answer. Check whether the learning rate is too high, and "
-        "whether the inputs can predict the labels. Otherwise, some trainers may be hiding harm from the scores."
+        f"The backstop shortened or cancelled the step in {num_stops} of the last {len(scored_rounds)} rounds, and "
+        "validators do not find the model clearly better than a constant answer. Check whether the learning rate is "
+        "too high, and whether the inputs can predict the labels. Otherwise, some trainers may be hiding harm from the "
+        "scores."
     )
     return [Notice("backstop", "regression", (), sentences)]
 
@@ -484,11 +514,11 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
     This needs a whole window, because a healthy training can start with a few rounds in which nothing improves.
     """
-    scored = [symptoms for symptoms in recent if symptoms.is_scored]
-    losses = [symptoms.losses.median for symptoms in scored if symptoms.losses is not None]
+    scored_rounds = [symptoms for symptoms in recent if symptoms.is_scored]
+    losses = [symptoms.losses.median for symptoms in scored_rounds if symptoms.losses is not None]
     if len(recent) < WINDOW or not is_repeated(len(losses), WINDOW):
         return []
-    if any(symptoms.has_learnt for symptoms in scored) or _is_clearly_below(losses[-1], losses[0]):
+    if any(symptoms.has_learnt for symptoms in scored_rounds) or _is_clearly_below(losses[-1], losses[0]):
         return []
 
     sentences = (
@@ -501,10 +531,15 @@ def _find_no_progress(recent: Sequence[BlockSymptoms]) -> list[Notice]:
 
 
 def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list[Notice]:
-    """Return a notice for each trainer that keeps working against the others, unless it is ``explained`` already."""
-    scored = [symptoms for symptoms in recent if symptoms.is_scored]
+    """Return a notice for each trainer whose updates keep working against the others.
+
+    Args:
+        recent: The findings of the last blocks, oldest first.
+        explained: The trainers that already have a notice about their data, and get no second one.
+    """
+    scored_rounds = [symptoms for symptoms in recent if symptoms.is_scored]
     advice = "The model may be unfinished, so train for more rounds."
-    if not any(symptoms.has_learnt for symptoms in scored):
+    if not any(symptoms.has_learnt for symptoms in scored_rounds):
         advice += " But honest updates also cancel if the inputs cannot predict the labels."
 
     counts: Counter[bytes] = Counter()
@@ -513,10 +548,10 @@ def _find_slowed(recent: Sequence[BlockSymptoms], explained: set[bytes]) -> list
         counts.update(symptoms.slowing)
         trainers.update(symptoms.left_out, symptoms.small, symptoms.served, symptoms.opposed)
 
-    # Attackers can make an honest update overshoot, so only the worst third is named.
+    # Attackers can make an honest update get a negative score too, so only the worst third of the trainers is named.
     notices = []
     for key, count in sorted(counts.most_common(len(trainers) // 3)):
-        if count < _OPPOSED_ROUNDS or key in explained or _had_converged(scored, key):
+        if count < _OPPOSED_ROUNDS or key in explained or _had_converged(scored_rounds, key):
             continue
         rounds = sum(key in symptoms.slowing for symptoms in recent)
         sentences = (
@@ -532,8 +567,8 @@ def _had_converged(scored: Sequence[BlockSymptoms], trainer: bytes) -> bool:
 
     A weak predictor stays poor when it has converged. Its honest updates then cancel, and more rounds do not help.
     """
-    first = next(place for place, symptoms in enumerate(scored) if trainer in symptoms.slowing)
-    rounds = max(len(scored) - first, _STEADY_ROUNDS)
+    first_slowing_index = next(place for place, symptoms in enumerate(scored) if trainer in symptoms.slowing)
+    rounds = max(len(scored) - first_slowing_index, _STEADY_ROUNDS)
     losses = [symptoms.losses.median for symptoms in scored[-rounds:] if symptoms.losses is not None]
     has_changed = bool(losses) and _is_clearly_below(min(losses), max(losses))
     return scored[-1].has_learnt and not has_changed
@@ -546,13 +581,13 @@ def _count_rounds(recent: Sequence[BlockSymptoms]) -> Counter[bytes]:
 
 def _find_large_claims(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return a notice for each trainer that keeps claiming far more examples than count."""
-    rounds = _count_rounds(recent)
-    counts = Counter(key for symptoms in recent for key in symptoms.large_claims)
-    newest = {key: claim for symptoms in recent for key, claim in symptoms.large_claims.items()}
+    rounds_with_update = _count_rounds(recent)
+    rounds_with_claim = Counter(key for symptoms in recent for key in symptoms.large_claims)
+    newest_claims = {key: claim for symptoms in recent for key, claim in symptoms.large_claims.items()}
 
     notices = []
-    for key, claim in sorted(newest.items()):
-        if is_repeated(counts[key], rounds[key]):
+    for key, claim in sorted(newest_claims.items()):
+        if is_repeated(rounds_with_claim[key], rounds_with_update[key]):
             sentences = (
                 f"The size that {{}} claims, {claim} examples, is far above what counts, because a size that is not "
                 "agreed is limited. This also happens to an honest large trainer. Check its size, and agree on the "
@@ -566,28 +601,28 @@ def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return a notice for each trainer whose updates keep getting no share, or a small one."""
     notices = []
     for key, rounds in sorted(_count_rounds(recent).items()):
-        left_out = Counter(symptoms.left_out[key] for symptoms in recent if key in symptoms.left_out)
-        small = Counter(symptoms.small[key] for symptoms in recent if key in symptoms.small)
-        affected = left_out.total() + small.total()
-        if not is_repeated(affected, rounds):
+        exclusion_causes = Counter(symptoms.left_out[key] for symptoms in recent if key in symptoms.left_out)
+        small_share_causes = Counter(symptoms.small[key] for symptoms in recent if key in symptoms.small)
+        num_affected = exclusion_causes.total() + small_share_causes.total()
+        if not is_repeated(num_affected, rounds):
             continue
 
-        kind: Kind = "left_out" if left_out.total() >= small.total() else "small_share"
+        kind: Kind = "left_out" if exclusion_causes.total() >= small_share_causes.total() else "small_share"
         if kind == "left_out":
-            ((cause, _),) = left_out.most_common(1)
-            what = f"were left out in {left_out.total()}"
-            if small:
-                what += f" and had a small share in {small.total()}"
-            why = _LEFT_OUT[cause]
+            ((cause, _),) = exclusion_causes.most_common(1)
+            observation = f"were left out in {exclusion_causes.total()}"
+            if small_share_causes:
+                observation += f" and had a small share in {small_share_causes.total()}"
+            reason = _LEFT_OUT_REASONS[cause]
         else:
-            ((cause, _),) = small.most_common(1)
-            what = f"had less than a third of the share that its examples would give in {affected}"
-            why = _SMALL[cause]
+            ((cause, _),) = small_share_causes.most_common(1)
+            observation = f"had less than a third of the share that its examples would give in {num_affected}"
+            reason = _SMALL_SHARE_REASONS[cause]
 
-        sentences = f"The updates of {{}} {what} of its last {rounds} rounds, because {why}."
+        sentences = f"The updates of {{}} {observation} of its last {rounds} rounds, because {reason}."
         if cause in ("harm", "trust"):
-            opposed = sum(key in symptoms.opposed for symptoms in recent)
-            sentences += f" Its score was negative in {opposed} of these rounds."
+            num_negative = sum(key in symptoms.opposed for symptoms in recent)
+            sentences += f" Its score was negative in {num_negative} of these rounds."
         notices.append(Notice(kind, cause, (key,), sentences))
     return notices
 
@@ -623,23 +658,25 @@ class NoticeWatch:
         self.height = block.height
 
     def catch_up(self, client: LightClient, get_block: Callable[[int], Block | None], height: int) -> None:
-        """Read, verify and add the missing blocks up to a height. Without sites, only the last ones are needed.
+        """Read, verify and add the blocks up to a height that were not added yet.
+
+        Only the newest of them are read: enough to judge convergence, or up to ``_MAX_READ`` for the table of sites.
 
         Args:
-            client: Checks the certificates, and knows each block's params.
-            get_block: Returns the block of a height, or None. Missing and pruned blocks are skipped.
+            client: The light client that checks the certificates, and knows each block's params.
+            get_block: A function from a height to its block, or None. Missing and pruned blocks are skipped.
             height: The last block to add.
 
         Raises:
             VerificationError: If a block is not certified. The errors of ``get_block`` pass through too.
         """
-        missing = range(self.height + 1, height + 1)
-        needed = _MAX_READ if self._sites else convergence.BLOCKS
-        for wanted in missing[-needed:]:
-            block = get_block(wanted)
+        missing_heights = range(self.height + 1, height + 1)
+        max_blocks = _MAX_READ if self._sites else convergence.BLOCKS
+        for block_height in missing_heights[-max_blocks:]:
+            block = get_block(block_height)
             if block is not None and has_body(block):
-                require_certified(client, block, wanted)
-                self._params = client.get_configuration(wanted).params
+                require_certified(client, block, block_height)
+                self._params = client.get_configuration(block_height).params
                 self.add(block)
 
     def build_table(self, metric: str = "metric") -> SiteTable | None:
@@ -663,8 +700,8 @@ def read_watch(
     """Return the findings of a chain's last blocks.
 
     Args:
-        client: Checks the certificates, and knows each block's params.
-        get_block: Returns the block of a height, or None. Missing and pruned blocks are skipped.
+        client: The light client that checks the certificates, and knows each block's params.
+        get_block: A function from a height to its block, or None. Missing and pruned blocks are skipped.
         height: The last block to read.
         sites: The chain's sites, if their table is wanted.
 

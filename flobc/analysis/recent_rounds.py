@@ -37,15 +37,15 @@ class RecentRounds:
         arrivals_s: dict[bytes, float] = {}
         shares: dict[bytes, float] = defaultdict(float)
         staleness: dict[bytes, int] = {}
-        total = sum(decision.share for decision in block.body.decisions)
-        for decision, counted in zip(block.body.decisions, block.body.votes, strict=True):
+        total_share = sum(decision.share for decision in block.body.decisions)
+        for decision, counted_votes in zip(block.body.decisions, block.body.votes, strict=True):
             trainer = decision.trainer
             staleness[trainer] = min(decision.staleness, staleness.get(trainer, decision.staleness))
             if decision.share:
-                shares[trainer] += decision.share / total
-            # A stale update was begun in an earlier round, so its time says nothing about this one.
-            if not decision.staleness and counted.votes:
-                arrival_s = compute_lower_median([vote.elapsed_ms for vote in counted.votes]) / 1000
+                shares[trainer] += decision.share / total_share
+            # A stale update was begun in an earlier round, so its arrival time says nothing about this round.
+            if not decision.staleness and counted_votes.votes:
+                arrival_s = compute_lower_median([vote.elapsed_ms for vote in counted_votes.votes]) / 1000
                 arrivals_s[trainer] = min(arrival_s, arrivals_s.get(trainer, arrival_s))
 
         # A trainer without an update in this block falls behind by one more round.
@@ -55,9 +55,9 @@ class RecentRounds:
 
     def compute_weights(self) -> dict[bytes, float]:
         """Return each trainer's mean share of a step, from 0 to 1. Blocks without a step do not count."""
-        steps = [each for each in self._rounds if each.shares]
-        trainers = {trainer for each in steps for trainer in each.lags}
-        return {trainer: fmean(each.shares.get(trainer, 0.0) for each in steps) for trainer in trainers}
+        steps = [step for step in self._rounds if step.shares]
+        trainers = {trainer for step in steps for trainer in step.lags}
+        return {trainer: fmean(step.shares.get(trainer, 0.0) for step in steps) for trainer in trainers}
 
     def compute_arrivals_s(self) -> dict[bytes, float]:
         """Return the mean seconds from a round's start until a trainer's first update for that round arrived."""

@@ -28,12 +28,20 @@ def read_bodies(reader: ChainReader) -> list[Block]:
 
 
 def list_site_remarks(blocks: Sequence[Block], site: SiteNodes) -> tuple[str, ...]:
-    """Return how often a site was absent or left out. That too few others were usable (ROUND-19) is neither."""
+    """Return remarks on how often a site was absent from these blocks, and how often its update was left out.
+
+    A round does not count against the site if it failed as a whole, because too few updates were usable (ROUND-19) or
+    their sum could not be unmasked. Nor does a round that only recorded masking keys.
+    """
     counts: Counter[str] = Counter()
     for block in blocks:
         if block.header.closing is Closing.KEYS:
             continue
-        own = [item for item in block.body.decisions if item.trainer == site.trainer]
-        if not any(item.share or item.reason in (Reason.TOO_FEW, Reason.NOT_UNMASKED) for item in own):
-            counts["its update was left out" if own else "absent"] += 1
-    return tuple(f"{what} in {count} of {show_count(len(blocks), 'round')}" for what, count in sorted(counts.items()))
+        site_decisions = [decision for decision in block.body.decisions if decision.trainer == site.trainer]
+        if not any(
+            decision.share or decision.reason in (Reason.TOO_FEW, Reason.NOT_UNMASKED) for decision in site_decisions
+        ):
+            counts["its update was left out" if site_decisions else "absent"] += 1
+    return tuple(
+        f"{remark} in {count} of {show_count(len(blocks), 'round')}" for remark, count in sorted(counts.items())
+    )

@@ -84,29 +84,32 @@ class BlockMeasurements:
 
 
 def read_block_measurements(block: Block) -> BlockMeasurements:
-    """Return what a certified block says about single nodes."""
+    """Return the sizes, shares and lengths of a certified block's updates, and each validator's losses and metric."""
     body = block.body
     total_share = sum(decision.share for decision in body.decisions)
     has_step = total_share > 0
-    measured = body.passes[-1].measurements if body.passes else {}
-    is_trained = 2 * sum(compute_progress(own) >= _TRAINED_PPM for own in measured.values()) > len(measured)
+    measurements = body.passes[-1].measurements if body.passes else {}
+    # The parent's model counts as trained if most validators find that it has made much progress.
+    is_trained = 2 * sum(compute_progress(measurement) >= _TRAINED_PPM for measurement in measurements.values()) > len(
+        measurements
+    )
 
     baselines = {}
     losses = {}
     metrics = {}
-    for key, measurement in measured.items():
+    for key, measurement in measurements.items():
         validator = key.hex()
         baselines[validator] = read_loss(measurement.constant or measurement.parent) / _LOSS_ONE
         losses[validator] = read_loss(measurement.model if has_step else measurement.parent) / _LOSS_ONE
         if has_step and measurement.metric != NO_METRIC:
             metrics[validator] = measurement.metric / SCORE_ONE
 
-    scored = [body.headers[index] for index in body.scored]
+    scored_headers = [body.headers[index] for index in body.scored]
     return BlockMeasurements(
         height=block.height,
         claims={header.trainer.hex(): header.num_examples for header in body.headers},
         shares={decision.trainer.hex(): decision.share / total_share for decision in body.decisions if decision.share},
-        norms={} if is_trained else {header.trainer.hex(): header.norm for header in scored},
+        norms={} if is_trained else {header.trainer.hex(): header.norm for header in scored_headers},
         baselines=baselines,
         losses=losses,
         metrics=metrics,
@@ -207,7 +210,7 @@ def list_cells(table: SiteTable | None, tests: SiteTests | None = None) -> tuple
     >>> list_cells(SiteTable(1, 10, (row,), "accuracy", can_mark=True))
     (['site', 'size', 'share', 'by size'], [['west', '500 agreed', '20.0%', '25.0%']])
     """
-    # The cells by title, for each site and for whether it trained alone.
+    # Each line maps column titles to cells. Its key is the site's name, and whether the site trained the model alone.
     lines: dict[tuple[str, bool], dict[str, str]] = defaultdict(dict)
     columns: list[str] = []
     if table is not None:
@@ -250,7 +253,7 @@ class SiteTotals:
 
     def add(self, measurements: BlockMeasurements) -> None:
         """Add the next block. After a gap, the sums begin again."""
-        if not self._first or measurements.height != self.height + 1:
+        if self._first == 0 or measurements.height != self.height + 1:  # the first block, or the first after a gap
             self._first = measurements.height
             self._shares.clear()
             self._losses = {}
@@ -279,10 +282,10 @@ class SiteTotals:
             VerificationError: If a block is not certified.
             TransientError: If the reader's ledgers do not answer.
         """
-        for wanted in range(max(self.height + 1, reader.first), height + 1):
-            block = reader.block(wanted)
+        for block_height in range(max(self.height + 1, reader.first), height + 1):
+            block = reader.block(block_height)
             if block is not None and has_body(block):
-                self.add(read_block_measurements(require_certified(reader.light_client, block, wanted)))
+                self.add(read_block_measurements(require_certified(reader.light_client, block, block_height)))
 
     def build_table(self, params: ChainParams, sites: Sequence[SiteNodes], metric: str) -> SiteTable | None:
         """Return the table of sites, or None if there is no site or no block.
@@ -298,21 +301,22 @@ class SiteTotals:
         return SiteTable(self._first, self.height, tuple(rows), metric, is_trust_by_evidence(params))
 
     def _list_rows(self, params: ChainParams, sites: Sequence[SiteNodes]) -> Iterator[SiteRow]:
-        agreed = get_agreed_sizes(params.weights)
-        sizes = [agreed.get(site.trainer) or self._claims.get(site.trainer.hex()) for site in sites]
+        """Yield each site's row. A site's size is the agreed one, or else the newest that its trainer claimed."""
+        agreed_sizes = get_agreed_sizes(params.weights)
+        sizes = [agreed_sizes.get(site.trainer) or self._claims.get(site.trainer.hex()) for site in sites]
         total_size = sum(filter(None, sizes))
         weights = {site.validator.hex(): size or 1 for site, size in zip(sites, sizes, strict=True) if site.validator}
-        steps = sum(self._shares.values())
+        num_steps = sum(self._shares.values())  # the shares of each step sum to 1
 
         for site, size in zip(sites, sizes, strict=True):
             trainer = site.trainer.hex()
-            share = self._shares.get(trainer, 0) / steps if steps else None
+            share = self._shares.get(trainer, 0) / num_steps if num_steps else None
             size_share = size / total_size if size else None
             yield SiteRow(
                 site=site.name,
                 trainer=trainer,
                 size=size,
-                is_size_agreed=site.trainer in agreed,
+                is_size_agreed=site.trainer in agreed_sizes,
                 claimed_size=self._claims.get(trainer),
                 share=share,
                 size_share=size_share,
@@ -325,13 +329,22 @@ class SiteTotals:
     def _diagnose(
         self, site: SiteNodes, share: float | None, size_share: float, weights: Mapping[str, int]
     ) -> Finding | None:
-        """Return what stands out about a site, or None. ``weights`` has the size of each validator's site."""
+        """Return the most important finding about a site, or None if nothing stands out.
+
+        Args:
+            site: The site's trainer and validator.
+            share: Its mean share of the steps, or None if no block took a step.
+            size_share: Its share of all examples.
+            weights: The size of each validator's site, by the validator's key in hexadecimal.
+        """
         trainer = site.trainer.hex()
         if site.validator is not None:
-            recent = [each.shares.get(trainer, 0) for each in self._recent if each.shares and trainer in each.claims]
-            has_lost = bool(recent) and statistics.fmean(recent) < _LOST_SHARE * size_share
-            if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost else _LAG, weights):
-                return "misfit_and_lost_share" if has_lost else "misfit"
+            recent_shares = [
+                block.shares.get(trainer, 0) for block in self._recent if block.shares and trainer in block.claims
+            ]
+            has_lost_share = bool(recent_shares) and statistics.fmean(recent_shares) < _LOST_SHARE * size_share
+            if self._keeps_lagging(site.validator.hex(), _LAG_WITH_LOST_SHARE if has_lost_share else _LAG, weights):
+                return "misfit_and_lost_share" if has_lost_share else "misfit"
             if self._starts_long(trainer):
                 return "long_first_update"
 
@@ -339,41 +352,50 @@ class SiteTotals:
         return "small_share" if is_small and len(self._recent) >= FEWEST_BLOCKS else None
 
     def _starts_long(self, trainer: str) -> bool:
-        """Return whether a trainer's update in block 1 is far longer than the others.
+        """Return whether a trainer's update in block 1 is far longer than the median of the other trainers' updates.
 
-        This shows another unit even if the model learns to fit it. Later updates are also long if the other sites have
-        converged. An epoch over more examples has more steps, so a larger size explains a longer update.
+        A long first update reveals inputs in another unit, even if the model later learns to fit them. Later updates
+        are no evidence, because they also look long once the other sites have converged. A larger site takes more steps
+        in an epoch, so its update may be longer by the ratio of the sizes.
         """
-        usual = _find_usual(self._first_norms, trainer)
-        if not usual or trainer not in self._first_norms:
+        usual_norm = _find_others_median(self._first_norms, trainer)
+        if not usual_norm or trainer not in self._first_norms:
             return False
-        larger = self._claims[trainer] / (_find_usual(self._claims, trainer) or 1)
-        return self._first_norms[trainer] > max(_LONG_UPDATE, larger) * usual
+        size_ratio = self._claims[trainer] / (_find_others_median(self._claims, trainer) or 1)
+        return self._first_norms[trainer] > max(_LONG_UPDATE, size_ratio) * usual_norm
 
     def _keeps_lagging(self, validator: str, part: float, weights: Mapping[str, int]) -> bool:
-        """Return whether a validator lacks this part of the others' progress, now and in most recent blocks.
+        """Return whether a validator's loss is far above the others' loss, in the newest and in most recent blocks.
 
-        A ratio of losses alone would not serve, because any ratio occurs by chance near 0. But the others may have
-        made hardly any progress. So ``_LAG`` also requires twice their loss, with a margin of one standard error.
+        A validator lags in a block if its excess loss passes two limits. The first is ``part`` of the others' progress
+        since the start; a ratio of losses alone would not do, because near 0 any ratio occurs by chance. The second
+        covers the case that the others have hardly progressed: the loss must also be ``1 + 2 * part`` times theirs,
+        with a margin of one standard error.
+
+        Args:
+            validator: The validator's key in hexadecimal.
+            part: The part of the others' progress that the validator must lack, from 0 to 1.
+            weights: The size of each validator's site, by the validator's key in hexadecimal.
         """
-        start = _find_usual(self._baselines, validator)
-        if start is None:
+        start_loss = _find_others_median(self._baselines, validator)
+        if start_loss is None:
             return False
 
-        # The losses of single examples vary by about as much as their mean.
-        error = 1 / math.sqrt(_VALIDATED * weights[validator])
-        ratio = (1 + 2 * part) * (1 + error)
+        # The losses of single examples vary by about as much as their mean, so the relative standard error of the mean
+        # over n validation examples is about 1 / sqrt(n).
+        relative_error = 1 / math.sqrt(_VALIDATED * weights[validator])
+        min_loss_ratio = (1 + 2 * part) * (1 + relative_error)
 
         lags = []
         for block in self._recent:
-            usual = _find_others_loss(block.losses, validator, weights)
-            if validator in block.losses and usual is not None:
-                tolerance = max(part * (start - usual), (ratio - 1) * abs(usual))
-                lags.append(block.losses[validator] - usual > tolerance)
+            others_loss = _find_others_loss(block.losses, validator, weights)
+            if validator in block.losses and others_loss is not None:
+                tolerance = max(part * (start_loss - others_loss), (min_loss_ratio - 1) * abs(others_loss))
+                lags.append(block.losses[validator] - others_loss > tolerance)
         return is_repeated(sum(lags), len(lags)) and lags[-1]
 
 
-def _find_usual(values: Mapping[str, float], node: str) -> float | None:
+def _find_others_median(values: Mapping[str, float], node: str) -> float | None:
     """Return the median of the other nodes' values, or None if there are none."""
     others = [value for key, value in values.items() if key != node]
     return statistics.median_high(others) if others else None
@@ -384,7 +406,7 @@ def _find_others_loss(losses: Mapping[str, float], validator: str, weights: Mapp
 
     Tiny sites can lower the median by chance, and one liar can lower the mean. Neither may make a site stand out.
     """
-    median = _find_usual(losses, validator)
+    median = _find_others_median(losses, validator)
     if median is None:
         return None
     others = [key for key in losses if key != validator]
