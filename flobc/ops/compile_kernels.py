@@ -13,7 +13,7 @@ from flobc.numerics.kernel_cache import open_kernel_cache
 
 def compile_kernels() -> None:
     """Compile what nodes would otherwise compile when they start."""
-    # Each start of a site runs this program, which mostly finds nothing to do.
+    # These imports are slow. Each start of a site runs this program, and usually finds the kernels already compiled.
     from flobc.node.warm_up import warm_up_trainer, warm_up_validator  # noqa: PLC0415
     from flobc.preparation.genesis_builder import prepare_chain  # noqa: PLC0415
     from flobc.preparation.resolve import resolve  # noqa: PLC0415
@@ -39,7 +39,8 @@ def main() -> None:
         raise SystemExit(1)
     with (folder / "complete").open("a+") as marker:
         fcntl.flock(marker, fcntl.LOCK_EX)
-        # Damaged kernels are removed, and numba keeps the kernels of each installation apart.
+        # The marker has a line for each finished compilation. A line names the installation, because numba caches each
+        # one separately, and the number of cached files, which falls when damaged kernels are removed.
         marker.seek(0)
         if _describe(folder) not in marker.read().splitlines():
             compile_kernels()

@@ -127,16 +127,16 @@ def check_versions() -> Iterator[CheckResult]:
 
 def check_store(usage: Usage, root: Path | None) -> CheckResult:
     """Return whether a store has room, and for how many days. ``root`` has earlier measurements of a local system."""
-    past = {} if root is None else find_records(root)
-    record = past.get(usage.store, UsageRecord(usage)).take(usage)
+    earlier_records = {} if root is None else find_records(root)
+    record = earlier_records.get(usage.store, UsageRecord(usage)).take(usage)
     days_left = record.days_left
     check = f"space of {usage.store}"
     if not usage.is_full and (days_left is None or days_left > SOON_DAYS):
         return CheckResult("ok", check, show_record(record))
 
     fixes = {"disk": f"du -sh {root}/*", "redis": f"redis-cli CONFIG SET maxmemory {2 * usage.limit_bytes}"}
-    todo = f"{show_record(record)}; delete files there or give it more space."
-    return CheckResult("problem" if usage.is_full else "warning", check, todo, fixes.get(usage.store))
+    message = f"{show_record(record)}; delete files there or give it more space."
+    return CheckResult("problem" if usage.is_full else "warning", check, message, fixes.get(usage.store))
 
 
 def check_keys(root: Path) -> Iterator[CheckResult]:
@@ -145,7 +145,7 @@ def check_keys(root: Path) -> Iterator[CheckResult]:
     Services report themselves if their key is not a member's (``check_health_issues``).
     """
     paths = sorted((root / "nodes").glob("*/key"))
-    sound = 0
+    num_sound_keys = 0
     for path in paths:
         check = f"key of {path.parent.name}"
         try:
@@ -153,13 +153,14 @@ def check_keys(root: Path) -> Iterator[CheckResult]:
         except UsageError as error:
             yield CheckResult("problem", check, str(error))
             continue
+
         if not is_private(path):
             yield CheckResult("problem", check, f"other users can read the secret key {path}.", f"chmod 600 {path}")
         else:
-            sound += 1
+            num_sound_keys += 1
 
-    if sound:
-        yield CheckResult("ok", "keys", f"{sound} of {len(paths)} usable and private")
+    if num_sound_keys:
+        yield CheckResult("ok", "keys", f"{num_sound_keys} of {len(paths)} usable and private")
 
 
 def check_processes(root: Path) -> Iterator[CheckResult]:
@@ -171,9 +172,9 @@ def check_processes(root: Path) -> Iterator[CheckResult]:
             message = f"does not run; it ended with: {reason}." if reason else "does not run."
             yield CheckResult("problem", name, message, f"flobc up --dir {root}")
 
-    running = sum(pid is not None for pid in processes.values())
-    if running:
-        yield CheckResult("ok", "processes", f"{running} of {len(processes)} run")
+    num_running = sum(pid is not None for pid in processes.values())
+    if num_running:
+        yield CheckResult("ok", "processes", f"{num_running} of {len(processes)} run")
 
 
 def check_coverage(coverage: DataCoverage | None, advice: str) -> Iterator[CheckResult]:
@@ -215,7 +216,7 @@ def check_kafka(
         genesis: The chain's genesis. Without it, topics and progress are not checked.
         root: The directory of a local system, whose earlier measurements show how fast the disk fills.
         rounds: The height at which training ends, if it does.
-        client: Knows the chain's reconfigurations. By default, the validators of the genesis are assumed.
+        client: A light client that knows the chain's reconfigurations. By default, it knows only the genesis.
     """
     pauses_s: list[float] = []
     try:
@@ -290,6 +291,7 @@ def check_expiry(check: str, expiry_s: float, now_s: float) -> CheckResult:
 
 
 def _build_context(ca: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Return a client's TLS context from these files. Without ``ca``, it trusts the system's authorities."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with suppress(OSError):  # other checks report a file that cannot be used
         if ca is None:
@@ -304,11 +306,13 @@ def _build_context(ca: Path | None, certificate: Path | None, key: Path | None) 
 def _check_topics(
     settings: KafkaSettings, client: LightClient, genesis: Genesis, rounds: int | None
 ) -> Iterator[CheckResult]:
-    log, updates = get_topic_names(genesis)
-    newest = client.get_configuration(get_configured_at(client.reconfigurations) + 1)
-    window_s = compute_updates_window_s(newest.params.sync)
+    """Yield whether the chain's two topics have sound settings and enough copies, and whether the log still grows."""
+    log_topic, updates_topic = get_topic_names(genesis)
+    newest_configuration = client.get_configuration(get_configured_at(client.reconfigurations) + 1)
+    window_s = compute_updates_window_s(newest_configuration.params.sync)
 
-    for name, partitions, retention_s in ((log, 1, None), (updates, None, window_s)):
+    # The log needs exactly one partition and unlimited retention. The updates need a retention of ``window_s``.
+    for name, partitions, retention_s in ((log_topic, 1, None), (updates_topic, None, window_s)):
         check = f"topic {settings.get_topic(name)}"
         try:
             if not check_topic(settings, name, partitions, retention_s):
@@ -318,10 +322,10 @@ def _check_topics(
             risks = [CheckResult("warning", check, risk) for risk in list_risks(settings, name, retention_s)]
             yield from risks or [CheckResult("ok", check, "settings are correct")]
 
-            copies = check_copies(settings.get_topic(name), describe_replication(settings, name))
-            yield copies
-            if name == log and copies.level != "problem":
-                records = read_newest(settings, log, NEWEST_RECORDS)
+            copies_result = check_copies(settings.get_topic(name), describe_replication(settings, name))
+            yield copies_result
+            if name == log_topic and copies_result.level != "problem":
+                records = read_newest(settings, log_topic, NEWEST_RECORDS)
                 yield check_progress(client, records, time.time(), rounds)
         except FlobcError as error:
             yield CheckResult("problem", check, str(error))
@@ -329,13 +333,15 @@ def _check_topics(
 
 def check_socket_buffers(buffers: Mapping[str, int]) -> Iterator[CheckResult]:
     """Yield whether a broker's socket buffers limit nodes that are far away. Yield nothing if they are unknown."""
-    small = {name: size for name, size in buffers.items() if 0 < size < MIN_BUFFER_BYTES}
-    if small:
+    small_buffers = {name: size for name, size in buffers.items() if 0 < size < MIN_BUFFER_BYTES}
+    if small_buffers:
+        # One buffer per round trip of 0.1 s gives size / 0.1 bytes per second, which is size / 1e5 MB/s.
+        megabytes_per_s = min(small_buffers.values()) / 1e5
         yield CheckResult(
             "warning",
             "Kafka's socket buffers",
-            f"they limit a connection with a round trip of 100 ms to about {min(small.values()) / 1e5:.1f} MB/s; set "
-            f"{' and '.join(small)} to -1 in each broker's properties, and restart the brokers one by one.",
+            f"they limit a connection with a round trip of 100 ms to about {megabytes_per_s:.1f} MB/s; set "
+            f"{' and '.join(small_buffers)} to -1 in each broker's properties, and restart the brokers one by one.",
         )
     elif buffers:
         yield CheckResult("ok", "Kafka's socket buffers", "large enough for nodes that are far away")
@@ -345,56 +351,62 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
     """Return whether a topic can be written, and whether it would survive the loss of a broker."""
     check = f"copies of {name}"
     copies = replication.copies
-    needed = min(replication.min_in_sync or 1, copies)
-    leaderless = [number for number, count in sorted(replication.in_sync.items()) if not count]
+    min_in_sync = min(replication.min_in_sync or 1, copies)
+    leaderless_partitions = [number for number, count in sorted(replication.in_sync.items()) if not count]
     in_sync = min(replication.in_sync.values(), default=0)
 
-    if leaderless:
-        numbers = ", ".join(map(str, leaderless))
+    if leaderless_partitions:
+        numbers = ", ".join(map(str, leaderless_partitions))
         return CheckResult("problem", check, f"no broker leads the partitions {numbers}; start the missing brokers.")
-    if in_sync < needed:
-        todo = f"only {in_sync} of {copies} are in sync, but a write needs {needed}; start the missing brokers."
-        return CheckResult("problem", check, todo)
+    if in_sync < min_in_sync:
+        message = f"only {in_sync} of {copies} are in sync, but a write needs {min_in_sync}; start the missing brokers."
+        return CheckResult("problem", check, message)
     if in_sync < copies:
         return CheckResult("warning", check, f"only {in_sync} of {copies} are in sync; start the missing brokers.")
 
     if copies < min(COPIES, replication.brokers):
-        todo = (
+        message = (
             f"{copies}, although Kafka has {replication.brokers} brokers, so fewer failures lose the topic; add copies."
         )
-        return CheckResult("warning", check, todo, "kafka-reassign-partitions.sh --help")
+        return CheckResult("warning", check, message, "kafka-reassign-partitions.sh --help")
     if replication.min_in_sync is None:
         return CheckResult("ok", check, f"{copies}, all in sync")
-    if needed < get_wanted_in_sync(copies):
-        todo = f"{copies}, but a record counts when only one has it, so the loss of that broker can lose it."
+    if min_in_sync < get_wanted_in_sync(copies):
+        message = f"{copies}, but a record counts when only one has it, so the loss of that broker can lose it."
         alter = f"--alter --entity-type topics --entity-name {name} --add-config min.insync.replicas=2"
-        return CheckResult("warning", check, todo, f"kafka-configs.sh --bootstrap-server ADDRESS {alter}")
+        return CheckResult("warning", check, message, f"kafka-configs.sh --bootstrap-server ADDRESS {alter}")
 
     if copies == 1:
         return CheckResult("ok", check, "1, on the only broker; if its disk is lost, so is the topic")
-    return CheckResult("ok", check, f"{copies}, all in sync; a write needs {needed}")
+    return CheckResult("ok", check, f"{copies}, all in sync; a write needs {min_in_sync}")
 
 
 def check_progress(
     client: LightClient, records: Sequence[tuple[float, bytes]], now_s: float, rounds: int | None
 ) -> CheckResult:
-    """Return whether the chain grows, by the limit of the alert ChainStalled.
+    """Return whether the chain still grows, by the same time limit as the alert ChainStalled.
 
-    ``records`` are the newest ones of the log, each with the broker's time in seconds. Blocks have no time, so the age
-    of the head is that of the seal that completed its certificate.
+    Blocks have no time, so the age of the newest block is that of the seal that completed its certificate.
+
+    Args:
+        client: The light client that knows the validators and params of each height.
+        records: The newest records of the log, each with the broker's time in seconds.
+        now_s: The current time in seconds.
+        rounds: The height at which training ends, if it does. A chain that has reached it may stand still.
     """
     if not records:
         return CheckResult("warning", "progress", "the log is empty, so no validator has begun to work yet.")
 
-    certified = _list_certified(client, records)
-    height = max(certified, default=0)
+    certified_at_s = _list_certified(client, records)
+    height = max(certified_at_s, default=0)
     if rounds and height >= rounds:
         return CheckResult("ok", "progress", f"training is finished at block {height}")
 
-    since_s = certified.get(height, records[0][0])
+    oldest_record_s, _ = records[0]
+    since_s = certified_at_s.get(height, oldest_record_s)
     age_s = max(0.0, now_s - since_s)
     limit_s = 60 + 5 * client.get_configuration(height + 1).params.sync.round_timeout_ms / 1000
-    if height:
+    if height > 0:
         age = f"block {height} was sealed {age_s:.0f} s ago"
     else:
         age = f"no block was sealed for at least {age_s:.0f} s"
@@ -414,19 +426,19 @@ def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]])
     Single seals prove nothing: a faulty validator can sign any height, and any client can repeat a seal.
     """
     signers: dict[tuple[int, bytes], set[bytes]] = {}
-    certified: dict[int, float] = {}
+    certified_at_s: dict[int, float] = {}
     for time_s, value in records:
         seal = read_record(value)
         if not isinstance(seal, Seal) or seal.chain != client.head.chain:
             continue
         configuration = client.get_configuration(seal.height)
         if seal.validator in configuration.validators:
-            keys = signers.setdefault((seal.height, seal.header), set())
+            header_signers = signers.setdefault((seal.height, seal.header), set())
             if verify_message(seal):
-                keys.add(seal.validator)
-            if len(keys) >= configuration.quorum:
-                certified.setdefault(seal.height, time_s)
-    return certified
+                header_signers.add(seal.validator)
+            if len(header_signers) >= configuration.quorum:
+                certified_at_s.setdefault(seal.height, time_s)
+    return certified_at_s
 
 
 def check_redis(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
@@ -475,8 +487,8 @@ def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
         durability = "appendonly yes" if info.get("aof_enabled") else f"durable by {show_count(replicas, 'replica')}"
         yield CheckResult("ok", check, f"writable, {durability}, maxmemory-policy {info['maxmemory_policy']}")
     else:
-        todo = "it has no AOF and has lost its replicas, so a crash would lose certified blocks; add a replica."
-        yield CheckResult("warning", check, todo)
+        message = "it has no AOF and has lost its replicas, so a crash would lose certified blocks; add a replica."
+        yield CheckResult("warning", check, message)
 
 
 def check_clock(name: str, ahead_s: float) -> CheckResult:
@@ -559,14 +571,14 @@ def compare_heads(
         get_block: Returns the block of a height from the ledger at an address.
     """
     heights = {address: 0 if block is None else block.height for address, block in heads.items()}
-    common = min(heights.values())
-    newest = max(heights.values())
+    common_height = min(heights.values())
+    newest_height = max(heights.values())
 
     digests = {}
-    if common:
+    if common_height > 0:
         for address in heads:
             try:
-                block = get_block(address, common)
+                block = get_block(address, common_height)
             except FlobcError as error:
                 yield CheckResult("problem", f"ledger {address}", str(error))
             else:
@@ -574,16 +586,16 @@ def compare_heads(
 
     if len(set(digests.values())) > 1:
         answers = ", ".join(f"{address} has {digest.hex()[:12] or 'none'}" for address, digest in digests.items())
-        message = f"the ledgers disagree on block {common}: {answers}; find the wrong store and rebuild it."
+        message = f"the ledgers disagree on block {common_height}: {answers}; find the wrong store and rebuild it."
         yield CheckResult("problem", "heads", message, "flobc ops rebuild-ledger --help")
         return
 
     for address, height in heights.items():
-        if newest - height > LAG:
-            message = f"is at block {height}, but another ledger is at {newest}."
+        if newest_height - height > LAG:
+            message = f"is at block {height}, but another ledger is at {newest_height}."
             yield CheckResult("warning", f"ledger {address}", message)
-    if len(digests) == len(heads) or not common:
-        yield CheckResult("ok", "heads", f"all ledgers agree on block {common}")
+    if len(digests) == len(heads) or common_height == 0:
+        yield CheckResult("ok", "heads", f"all ledgers agree on block {common_height}")
 
 
 def _require_certified(head: Block | None, genesis: Genesis | None, ledger: LedgerPeer) -> None:
@@ -644,15 +656,17 @@ def check_participation(
 
 def check_plans(state: ChainState) -> Iterator[CheckResult]:
     """Yield what a change of the chain waits for, if validators have approved one."""
-    scheduled = state.core.scheduled
-    approving = sum(entry.plan is not None for entry in state.core.approvals.values())
+    scheduled_plan = state.core.scheduled
+    num_approvals = sum(entry.plan is not None for entry in state.core.approvals.values())
     fix = "flobc ops reconfigure status --help"
-    if scheduled is not None:
+    if scheduled_plan is not None:
         level: Level = "warning" if list_unconfirmed(state) else "ok"
-        yield CheckResult(level, "plan", f"a quorum approves a plan, and {describe_progress(state, scheduled.plan)}.")
-    elif approving:
         yield CheckResult(
-            "warning", "plan", f"{approving} validators approve a plan, but {state.quorum} must agree.", fix
+            level, "plan", f"a quorum approves a plan, and {describe_progress(state, scheduled_plan.plan)}."
+        )
+    elif num_approvals:
+        yield CheckResult(
+            "warning", "plan", f"{num_approvals} validators approve a plan, but {state.quorum} must agree.", fix
         )
 
 
@@ -717,44 +731,53 @@ def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResu
 def _check_trainers(state: ChainState, blocks: Sequence[Block]) -> Iterator[CheckResult]:
     """Yield how many trainers recently had an update accepted, and how many of these blocks took no step."""
     span = compute_quiet_span(state.params.sync)
-    start = state.height - span
-    recent = [block for block in blocks if block.height > start]
-    cancelled = [block for block in recent if block.header.backstop is Backstop.NO_STEP]
+    window_start = state.height - span
+    recent_blocks = [block for block in blocks if block.height > window_start]
+    cancelled_blocks = [block for block in recent_blocks if block.header.backstop is Backstop.NO_STEP]
 
     # An update counts as accepted also if the backstop then cancelled the step. That is not its trainer's fault.
-    held_back = {item.trainer for block in cancelled for item in block.body.decisions if item.reason is Reason.BACKSTOP}
-    active = 0
-    missed = []
+    held_back_trainers = {
+        decision.trainer
+        for block in cancelled_blocks
+        for decision in block.body.decisions
+        if decision.reason is Reason.BACKSTOP
+    }
+    num_active = 0
+    inactive_names = []
     for key, entry in state.core.trainers.items():
-        if key in held_back or (entry.last_accepted_height is not None and entry.last_accepted_height > start):
-            active += 1
-        elif entry.admitted_height <= start:  # a trainer that was admitted recently is not missed yet
-            missed.append(state.get_name(key))
+        if key in held_back_trainers or (
+            entry.last_accepted_height is not None and entry.last_accepted_height > window_start
+        ):
+            num_active += 1
+        elif entry.admitted_height <= window_start:  # a trainer that was admitted recently is not missed yet
+            inactive_names.append(state.get_name(key))
     what = f"had an update accepted in the last {span} blocks"
-    yield _describe_activity("trainers", active, len(state.core.trainers), what, missed)
+    yield _describe_activity("trainers", num_active, len(state.core.trainers), what, inactive_names)
 
-    if cancelled:
+    if cancelled_blocks:
         cause = "the backstop cancelled it, because the accepted updates together raised the validators' loss"
-        considered = show_count(len(recent), "block")
-        yield CheckResult("ok", "steps", f"{len(cancelled)} of the last {considered} took no step: {cause}")
+        blocks_text = show_count(len(recent_blocks), "block")
+        yield CheckResult("ok", "steps", f"{len(cancelled_blocks)} of the last {blocks_text} took no step: {cause}")
 
 
 def _check_validators(state: ChainState, blocks: Sequence[Block]) -> CheckResult:
     """Return how many validators have a vote or a seal in these blocks."""
-    active: set[bytes] = set()
+    active_keys: set[bytes] = set()
     for block in blocks:
-        active.update(vote.validator for votes in block.body.votes for vote in votes.votes)
-        active.update(seal.validator for seal in block.certificate)
+        active_keys.update(vote.validator for votes in block.body.votes for vote in votes.votes)
+        active_keys.update(seal.validator for seal in block.certificate)
 
     count = len(state.validators)
-    silent = [state.get_name(key) for key in state.validators if key not in active]
-    missed = silent if state.height else []
+    silent_names = [state.get_name(key) for key in state.validators if key not in active_keys]
+    names_to_report = (
+        silent_names if state.height > 0 else []
+    )  # before the first block, nobody is expected to have voted
     what = f"voted in the last {VOTE_BLOCKS} blocks"
-    return _describe_activity("validators", count - len(silent), count, what, missed)
+    return _describe_activity("validators", count - len(silent_names), count, what, names_to_report)
 
 
 def _describe_activity(role: str, active: int, count: int, what: str, missed: Sequence[str]) -> CheckResult:
-    """Return how many members did ``what``, with the names of those that should have done it."""
+    """Return how many of ``count`` members did ``what``. It is a warning if there are ``missed`` members to name."""
     message = f"{active} of {count} {what}"
     if not missed:
         return CheckResult("ok", f"active {role}", message)

@@ -102,6 +102,7 @@ def build_wrapper(settings: ExperimentSettings, wait: Callable[[float], object])
 
 
 def _find_own(specs: Iterable[AttackSpec[T]], trainer: int) -> T | None:
+    """Return the first attack or slowdown that names this trainer or applies to all, or None if there is none."""
     return next((spec.attack for spec in specs if not spec.names or str(trainer) in spec.names), None)
 
 

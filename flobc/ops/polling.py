@@ -14,15 +14,17 @@ T = TypeVar("T")
 
 
 def wait_until(attempt: Callable[[], T], what: str, timeout_s: float) -> T:
-    """Repeat an attempt until it succeeds, and return its result.
+    """Repeat an attempt every ``POLL_S`` seconds until it succeeds, and return its result.
 
     Args:
-        attempt: It has not succeeded if it returns False or raises TransientError.
+        attempt: The function to call. It has failed if it returns False or raises TransientError. Any other result,
+            including None, is a success.
         what: The awaited thing, for the message.
-        timeout_s: The time after which no further attempt begins.
+        timeout_s: How long to keep trying. The time is checked after each failure, so a running attempt is never
+            interrupted, and the last attempt may begin up to ``POLL_S`` after the timeout.
 
     Raises:
-        TransientError: After ``timeout_s``. Its message contains that of the attempt's last error.
+        TransientError: If an attempt fails after ``timeout_s``. The message includes the last error of an attempt.
     """
     until_s = time.monotonic() + timeout_s
     reason = "see its logs."

@@ -50,23 +50,25 @@ def find_release_coverage(release: Release) -> DataCoverage | None:
     Raises:
         FlobcError: If the cluster refuses or fails.
     """
-    workloads = [each for each in release.list_workloads() if each.role == "trainer"]
+    workloads = [workload for workload in release.list_workloads() if workload.role == "trainer"]
     if not workloads:
         return None
 
-    per_pod = int(workloads[0].environment.get("FLOBC_TRAINERS_PER_PROCESS", 1))
-    pods = [pod.index for pod in release.list_pods() if pod.role == "trainer" and pod.is_running]
-    trainers = [pod * per_pod + place for pod in pods for place in range(per_pod)]
+    trainers_per_pod = int(workloads[0].environment.get("FLOBC_TRAINERS_PER_PROCESS", 1))
+    running_pods = [pod.index for pod in release.list_pods() if pod.role == "trainer" and pod.is_running]
+    trainers = [pod * trainers_per_pod + place for pod in running_pods for place in range(trainers_per_pod)]
     if workloads[0].party is not None:
         return compute_coverage(len(workloads), trainers)
 
-    chain = release.read_config_map(workloads[0].config_maps["chain"])
-    division = read_division(chain.annotations)
-    if division is None or "data-sets" in workloads[0].claims:
+    chain_config = release.read_config_map(workloads[0].config_maps["chain"])
+    division = read_division(chain_config.annotations)
+    has_data_per_pod = "data-sets" in workloads[0].claims
+    if division is None or has_data_per_pod:
         return None
-    if chain.data["partition"] == "shared":
+    if chain_config.data["partition"] == "shared":
         return compute_coverage(1, trainers)
 
-    # The Job runs before the pods change, so after a failed upgrade its record is newer than they are.
-    shards = int(workloads[0].environment.get("FLOBC_SHARDS") or chain.data["shards"])
+    # The genesis Job records the division before the pods change, so after a failed upgrade the two can differ. Then
+    # the pods' number of shards counts, and the recorded sizes are not used.
+    shards = int(workloads[0].environment.get("FLOBC_SHARDS") or chain_config.data["shards"])
     return compute_coverage(shards, trainers, division.sizes if division.shards == shards else None)

@@ -61,37 +61,43 @@ def examine_release(release: Release, rounds: int | None = None) -> Iterator[Che
         yield CheckResult("warning", "training data", f"not checked: {error}")
     yield from check_coverage(coverage, "run more trainers, or divide the data again (`flobc docs kubernetes`)")
 
-    rounds = rounds or max((int(each.environment.get("FLOBC_ROUNDS", 0)) for each in workloads), default=0)
+    rounds = rounds or max((int(workload.environment.get("FLOBC_ROUNDS", 0)) for workload in workloads), default=0)
     for finding in check_servers(release, workloads, pods, rounds):
         yield name_release(finding, release, rounds, coverage)
 
-    nodes = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator", "ledger")]
+    node_pods = [pod for pod in pods if pod.is_running and pod.role in ("trainer", "validator", "ledger")]
     with ThreadPoolExecutor(_THREADS, "flobc-doctor") as threads:
-        findings = [finding for found in threads.map(partial(_check_node, release), nodes) for finding in found]
+        findings = [
+            finding
+            for node_findings in threads.map(partial(_check_node, release), node_pods)
+            for finding in node_findings
+        ]
     yield from dict.fromkeys(findings)  # a lack of rights gives the same finding for every pod
 
 
 def check_pods(release: Release, workloads: Sequence[Workload], pods: Sequence[Pod]) -> Iterator[CheckResult]:
     """Yield whether each role has all its pods, and why not."""
-    for role in dict.fromkeys(each.role for each in workloads):
-        own = [each for each in workloads if each.role == role]
-        wanted = sum(each.wanted for each in own)
-        ready = sum(each.ready for each in own)
-        counts = f"{ready} of {show_count(wanted, 'pod')} ready"
-        if ready >= wanted:
+    for role in dict.fromkeys(workload.role for workload in workloads):
+        role_workloads = [workload for workload in workloads if workload.role == role]
+        num_wanted = sum(workload.wanted for workload in role_workloads)
+        num_ready = sum(workload.ready for workload in role_workloads)
+        counts = f"{num_ready} of {show_count(num_wanted, 'pod')} ready"
+        if num_ready >= num_wanted:
             yield CheckResult("ok", f"{role} pods", counts)
             continue
 
-        existing = [pod for pod in pods if pod.role == role]
-        if len(existing) < wanted:
-            refusal = next(filter(None, (_find_refusal(release, each) for each in own)), "no reason is recorded")
-            missing = f"{counts}; Kubernetes has not created {wanted - len(existing)}: {refusal.rstrip('.')}."
-            yield CheckResult("problem", f"{role} pods", missing)
-        yield from (_describe_unready(release, pod) for pod in existing if not pod.is_ready)
+        role_pods = [pod for pod in pods if pod.role == role]
+        if len(role_pods) < num_wanted:
+            refusal = next(
+                filter(None, (_find_refusal(release, workload) for workload in role_workloads)), "no reason is recorded"
+            )
+            message = f"{counts}; Kubernetes has not created {num_wanted - len(role_pods)}: {refusal.rstrip('.')}."
+            yield CheckResult("problem", f"{role} pods", message)
+        yield from (_describe_unready(release, pod) for pod in role_pods if not pod.is_ready)
 
 
 def check_site_pod(release: Release) -> Iterator[CheckResult]:
-    """Yield why a site's pod cannot be asked; nothing if it is ready. A steward has the right to find this out."""
+    """Yield why a site's pod is missing or not ready, and nothing if it is ready. A steward's rights suffice."""
     pods = [pod for pod in release.list_pods() if pod.role == "site"]
     if not pods:
         yield from check_pods(release, release.list_workloads(), pods)
@@ -116,12 +122,12 @@ def check_servers(
 ) -> Iterator[CheckResult]:
     """Yield what ``flobc doctor`` finds in a ledger's pod about Kafka, Redis and the chain."""
     ledgers = next((each for each in workloads if each.role == "ledger"), None)
-    running = [pod for pod in pods if pod.role == "ledger" and pod.is_running]
-    if ledgers is None or not running:
+    running_pods = [pod for pod in pods if pod.role == "ledger" and pod.is_running]
+    if ledgers is None or not running_pods:
         yield CheckResult("warning", "servers and chain", "not checked, because no ledger runs in this release.")
         return
 
-    pod = max(running, key=lambda pod: pod.is_ready)
+    pod = max(running_pods, key=lambda pod: pod.is_ready)  # a ready pod, if there is one
     try:
         output = release.run(pod, _build_doctor_command(release, ledgers, rounds), _SERVERS_S)
     except FlobcError as error:  # a user's lack of rights is not a fault of the release

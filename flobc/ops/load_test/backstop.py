@@ -33,7 +33,7 @@ from flobc.protocol.params import ChainParams
 if TYPE_CHECKING:
     from flobc.adapters.kubernetes import HelmRelease, KubernetesScaler
 
-_FLAG = "--max-regression"
+_BACKSTOP_FLAG = "--max-regression"
 
 
 def has_backstop(params: ChainParams) -> bool:
@@ -62,10 +62,10 @@ def suspending_backstop(switch: BackstopSwitch, params: ChainParams, timetable: 
     """Context manager: keep a chain's backstop off.
 
     Args:
-        switch: Changes the running chain.
+        switch: The means to change the running chain.
         params: The chain's params before the test, whose backstop is restored.
-        timetable: Is told when the change begins.
-        say: Gets the messages for the user.
+        timetable: The test's timetable, in which the change is recorded as an activity.
+        say: A function that shows a message to the user.
 
     Raises:
         UsageError: If Helm or the validators refuse a change.
@@ -73,9 +73,10 @@ def suspending_backstop(switch: BackstopSwitch, params: ChainParams, timetable: 
     """
     before_ppm = params.scoring.max_regression_ppm
     say(
-        f"The chain trains without its backstop during this test ({_FLAG} 0% instead of {show_percent(before_ppm)}), "
-        "so that all rounds do the same work. Steps that raise the loss then stay in the model. The test restores the "
-        f"rule, also after Ctrl-C. If it is killed, run: {switch.describe_recovery(before_ppm)}"
+        f"The chain trains without its backstop during this test ({_BACKSTOP_FLAG} 0% instead of "
+        f"{show_percent(before_ppm)}), so that all rounds do the same work. Steps that raise the loss then stay in the "
+        "model. The test restores the rule, also after Ctrl-C. If it is killed, run: "
+        f"{switch.describe_recovery(before_ppm)}"
     )
 
     try:
@@ -104,7 +105,9 @@ class LocalBackstop:
 
     def describe_recovery(self, max_regression_ppm: int) -> str:
         """Return the first command of the change; it names the next ones."""
-        return f"flobc ops reconfigure propose {self._root} {_FLAG} {show_percent(max_regression_ppm)} --out PLAN"
+        return (
+            f"flobc ops reconfigure propose {self._root} {_BACKSTOP_FLAG} {show_percent(max_regression_ppm)} --out PLAN"
+        )
 
     def turn_off(self) -> None:
         """Set ``max_regression`` to 0."""
@@ -120,6 +123,7 @@ class LocalBackstop:
         return [key for key in keys if key.public_key in state.validators]
 
     def _set(self, max_regression_ppm: int) -> None:
+        """Propose and approve plans until the chain has this ``max_regression``. Do nothing if it already has."""
         log_name, _ = get_topic_names(self._genesis)
         log = KafkaTopic(KafkaSettings(self._system.kafka, "reconfigure"), log_name)
         with log, closing(LedgerClient(self._system.ledgers)) as ledger:
@@ -160,7 +164,7 @@ class ReleaseBackstop:
 
     def turn_off(self) -> None:
         """Upgrade to the release's options with ``--max-regression 0%``."""
-        options = [*_omit_max_regression(self._values["chain"]["options"]), _FLAG, "0%"]
+        options = [*_omit_max_regression(self._values["chain"]["options"]), _BACKSTOP_FLAG, "0%"]
         self._scaler.set_chain_options(options, self._validators)
 
     def turn_on(self, max_regression_ppm: int) -> None:
@@ -170,11 +174,11 @@ class ReleaseBackstop:
 
 
 def _omit_max_regression(options: Sequence[str]) -> list[str]:
-    """Return the options without this flag and its value, because the chart refuses a repeated flag."""
+    """Return the options without ``--max-regression`` and its value, because the chart refuses a repeated flag."""
     kept = []
     for previous, option in itertools.pairwise(["", *options]):
-        is_flag = str(option).partition("=")[0] == _FLAG
-        is_its_value = previous == _FLAG
+        is_flag = str(option).partition("=")[0] == _BACKSTOP_FLAG
+        is_its_value = previous == _BACKSTOP_FLAG
         if not (is_flag or is_its_value):
             kept.append(option)
     return kept

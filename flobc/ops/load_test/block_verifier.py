@@ -48,7 +48,7 @@ class BlockVerifier:
         self._ledger = ledger
         self._get_height = get_height
         self._client = build_light_client(genesis, ledger)
-        if start:
+        if start > 0:
             block = self._fetch(start)
             self._client.jump(block.header, block.certificate)
         self.decisions = DecisionLog(genesis, start, self.get_configuration(start + 1).params.sync)
@@ -111,6 +111,7 @@ class BlockVerifier:
         return self._ledger.get_model(self._client.head.model) is not None
 
     def _follow(self) -> None:
+        """Verify new blocks in the background until stopped. A failure is stored for ``catch_up`` to raise."""
         while not self._stopped.wait(POLL_S):
             with self._lock:
                 try:

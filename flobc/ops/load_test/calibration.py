@@ -42,28 +42,31 @@ class Costs:
 
 
 def fit_costs(measurements: Sequence[Measurement], max_machine_share: float) -> Costs:
-    """Fit the costs by non-negative least squares.
+    """Fit the costs of a round to the measurements by non-negative least squares.
+
+    The model is ``round - training = fixed * passes + per_update * updates + per_validator * validators``.
 
     Raises:
         DataError: If no measurement shows the nodes' speed.
     """
-    obstacles = [_find_obstacle(each, max_machine_share) for each in measurements]
-    usable = [each for each, obstacle in zip(measurements, obstacles, strict=True) if obstacle is None]
+    obstacles = [_find_obstacle(measurement, max_machine_share) for measurement in measurements]
+    usable = [measurement for measurement, obstacle in zip(measurements, obstacles, strict=True) if obstacle is None]
     if not usable:
         reasons = " or ".join(dict.fromkeys(filter(None, obstacles))) or "nothing is measured yet"
         raise DataError(f"There is no calibrated scenario, because {reasons}.")
 
     from scipy.optimize import nnls  # noqa: PLC0415 - it takes a second to import
 
-    rounds_s = np.array([statistics.fmean(each.round_s) for each in usable])
-    training_s = rounds_s * [each.busy_share["trainer"] for each in usable]
+    rounds_s = np.array([statistics.fmean(measurement.round_s) for measurement in usable])
+    training_s = rounds_s * [measurement.busy_share["trainer"] for measurement in usable]
 
     # A cost can only be told apart from the fixed one if its number varies between the steps.
-    columns = {"fixed": [compute_passes([each]) or 1 for each in usable]}
-    if len({each.trainers for each in usable}) > 1:
-        columns["update"] = [each.decided / len(each.round_s) for each in usable]
-    if len({each.validators for each in usable}) > 1:
-        columns["validator"] = [each.validators for each in usable]
+    # A round without scoring passes has the fixed cost once.
+    columns = {"fixed": [compute_passes([measurement]) or 1 for measurement in usable]}
+    if len({measurement.trainers for measurement in usable}) > 1:
+        columns["update"] = [measurement.decided / len(measurement.round_s) for measurement in usable]
+    if len({measurement.validators for measurement in usable}) > 1:
+        columns["validator"] = [measurement.validators for measurement in usable]
 
     solution, _ = nnls(np.transpose(list(columns.values())), rounds_s - training_s)
     costs = dict(zip(columns, solution.tolist(), strict=True))

@@ -82,6 +82,7 @@ def find_limit(repeats: Sequence[Measurement], max_machine_share: float) -> Limi
 
 
 def _find_limit(measurement: Measurement, max_machine_share: float) -> Limit:
+    """Return what limited the speed of one measurement. Outside causes are ruled out before a role is blamed."""
     if (measurement.machine_share or 0) > max_machine_share:
         return "machine"
     if measurement.deadlines:
@@ -89,16 +90,16 @@ def _find_limit(measurement: Measurement, max_machine_share: float) -> Limit:
     if statistics.median(measurement.round_s) < (1 + EQUAL_SHARE) * (measurement.min_interval_s or 0):
         return "interval"
 
-    trainer = measurement.busy_share.get("trainer")
-    validator = measurement.busy_share.get("validator")
-    if trainer is None or validator is None:
+    trainer_share = measurement.busy_share.get("trainer")
+    validator_share = measurement.busy_share.get("validator")
+    if trainer_share is None or validator_share is None:
         return "unknown"
-    both_waiting = 1 - trainer - validator
-    if both_waiting > max(trainer, validator):
+    waiting_share = 1 - trainer_share - validator_share
+    if waiting_share > max(trainer_share, validator_share):
         return "messages"
-    if trainer > CLEAR_FACTOR * validator:
+    if trainer_share > CLEAR_FACTOR * validator_share:
         return "trainers"
-    return "validators" if validator > CLEAR_FACTOR * trainer else "both"
+    return "validators" if validator_share > CLEAR_FACTOR * trainer_share else "both"
 
 
 def describe_conclusion(measurements: Sequence[Measurement], max_machine_share: float) -> str:
@@ -106,30 +107,32 @@ def describe_conclusion(measurements: Sequence[Measurement], max_machine_share: 
     if not measurements:
         return ""
 
-    trainers = max(each.trainers for each in measurements)
+    most_trainers = max(measurement.trainers for measurement in measurements)
     steps: dict[int, list[Measurement]] = {}
-    for each in measurements:
-        if each.trainers == trainers:
-            steps.setdefault(each.validators, []).append(each)
+    for measurement in measurements:
+        if measurement.trainers == most_trainers:
+            steps.setdefault(measurement.validators, []).append(measurement)
     limit = find_limit(steps[max(steps)], max_machine_share)
 
-    undisturbed = {}
+    undisturbed_steps = {}
     for validators, repeats in steps.items():
-        limits = {_find_limit(each, max_machine_share) for each in repeats}
+        limits = {_find_limit(measurement, max_machine_share) for measurement in repeats}
         if limits.isdisjoint(("machine", "deadline", "interval")):
-            undisturbed[validators] = repeats
-    return f"At {trainers}:{max(steps)}, {_ADVICE[limit]}. {_describe_validators(trainers, undisturbed)}"
+            undisturbed_steps[validators] = repeats
+    return (
+        f"At {most_trainers}:{max(steps)}, {_ADVICE[limit]}. {_describe_validators(most_trainers, undisturbed_steps)}"
+    )
 
 
 def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> str:
     """Say how many validators these trainers need. ``steps`` has the repeats for each number of validators."""
     subject = f"For {show_count(trainers, 'trainer')}"
     rule = "Every validator scores every update, so more do not share the work; run 4 to tolerate a faulty one."
-    unknown = f"{rule} {subject}, their effect on the speed is not measured"
+    not_measured = f"{rule} {subject}, their effect on the speed is not measured"
     if len(steps) < 2:
-        return f"{unknown}: that takes two steps which no machine, deadline or interval limits."
+        return f"{not_measured}: that takes two steps which no machine, deadline or interval limits."
     if not is_equal_work([compute_work(repeats) for repeats in steps.values()]):
-        return f"{unknown}, because no two steps are comparable."
+        return f"{not_measured}, because no two steps are comparable."
 
     few = min(steps)
     many = max(steps)
@@ -137,25 +140,30 @@ def _describe_validators(trainers: int, steps: dict[int, list[Measurement]]) -> 
     if change is None or change.low is None or change.high is None:
         return f"{rule} {subject}, comparing {few} and {many} validators needs more repeats."
 
-    measured = (
+    evidence = (
         f"{many} instead of {few} change the throughput by {change.mean:+.0%} ({change.low:+.0%} to {change.high:+.0%})"
     )
     if change.high < EQUAL_SHARE:
-        spare = few - get_quorum(few)
+        # Tolerating f faults takes 3 * f + 1 validators. Recommend tolerating one fault more than ``few`` do.
+        tolerated = few - get_quorum(few)
         return (
-            f"{subject}, speed needs no more than {show_count(few, 'validator')}: {measured}. "
-            f"Run {3 * spare + 4} to tolerate {show_count(spare + 1, 'faulty validator')}."
+            f"{subject}, speed needs no more than {show_count(few, 'validator')}: {evidence}. "
+            f"Run {3 * tolerated + 4} to tolerate {show_count(tolerated + 1, 'faulty validator')}."
         )
     if change.low > 0:
-        return f"{subject}, run {many} validators: {measured}."
-    return f"{rule} {subject}, their effect on the speed is uncertain: {measured}."
+        return f"{subject}, run {many} validators: {evidence}."
+    return f"{rule} {subject}, their effect on the speed is uncertain: {evidence}."
 
 
 def _estimate_change(few: Sequence[Measurement], many: Sequence[Measurement]) -> Estimate | None:
-    """Return the relative change of the throughput.
+    """Return the relative change of the throughput from ``few`` validators to ``many``, with its confidence interval.
 
-    Each repeat of one step is paired with that of the other, so the pairs are independent.
+    Measurements with the same repeat number are paired, so the pairs are independent. Return None without any pair.
     """
-    base = {each.repeat: each.updates_per_s for each in few if each.decided}
-    changes = [each.updates_per_s / base[each.repeat] - 1 for each in many if each.repeat in base]
+    base_rates = {measurement.repeat: measurement.updates_per_s for measurement in few if measurement.decided}
+    changes = [
+        measurement.updates_per_s / base_rates[measurement.repeat] - 1
+        for measurement in many
+        if measurement.repeat in base_rates
+    ]
     return estimate_mean(changes, (-1.0, math.inf)) if changes else None

@@ -105,12 +105,12 @@ class DecisionLog:
             VerificationError: If it decides an update again.
         """
         for decision in block.body.decisions:
-            before = self._decided.setdefault(decision.update, block.height)
-            if before != block.height:
+            deciding_height = self._decided.setdefault(decision.update, block.height)
+            if deciding_height != block.height:
                 raise VerificationError(
                     block.height,
                     "ROUND-12",
-                    f"it decides update {decision.update.hex()[:12]} again, after block {before}",
+                    f"it decides update {decision.update.hex()[:12]} again, after block {deciding_height}",
                 )
         updates = [decision.update for decision in block.body.decisions]
         if len(set(updates)) != len(updates):
@@ -135,9 +135,12 @@ class DecisionLog:
         return frozenset(trainer for block in self._list_blocks(first, last) for trainer in block.decided)
 
     def count_joining_blocks(self, first: int, ready: int, trainers: int) -> int | None:
-        """Return how many blocks after ``ready`` this many trainers had taken part, counted from block ``first`` on.
+        """Return how many blocks it took until all trainers had taken part, or None if they have not yet.
 
-        Return None if they have not yet.
+        Args:
+            first: The height from which a trainer's update counts as taking part.
+            ready: The chain's height when the trainers were ready. The blocks are counted from there.
+            trainers: The number of trainers that must have taken part.
         """
         for last in range(ready + 1, self.height + 1):
             if len(self.list_trainers(first, last)) >= trainers:
@@ -186,9 +189,10 @@ class DecisionLog:
             was_awaited = header.trainer in base.accepted and not published.follows_leave
             return was_awaited and child.closing is Closing.COMPLETE
 
-        last = header.base_height + self.params.max_staleness
-        seen = self.height if published.at_height is None else published.at_height
-        return last - seen >= WHOLE_ROUNDS
+        # In the other schemes, enough rounds must have been left before the update became too stale.
+        last_usable_height = header.base_height + self.params.max_staleness
+        published_height = self.height if published.at_height is None else published.at_height
+        return last_usable_height - published_height >= WHOLE_ROUNDS
 
 
 class DeliveryCheck:
@@ -248,10 +252,10 @@ class DeliveryCheck:
             find_name: Returns the name of a trainer's key. It is called only for lost updates.
         """
         with self._lock:
-            complete = {update: each for update, each in self._updates.items() if each.at_height is not None}
+            complete_updates = {update: each for update, each in self._updates.items() if each.at_height is not None}
 
         counts: Counter[DeliveryStatus] = Counter()
-        for update, published in complete.items():
+        for update, published in complete_updates.items():
             status = decisions.judge(update, published)
             counts[status] += 1
             if status is DeliveryStatus.LOST:
@@ -272,6 +276,7 @@ class DeliveryCheck:
                 self._note_one(value, height)
 
     def _note_one(self, value: bytes, height: int) -> None:
+        """Record one header, chunk or trainer's leave. If an update is now complete, store the chain's ``height``."""
         record = read_record(value)
         if isinstance(record, Presence) and record.status.has_left and verify_message(record):
             self._leaves |= {(record.trainer, record.height), (record.trainer, record.height + 1)}
@@ -293,6 +298,7 @@ class DeliveryCheck:
             published.follows_leave = (published.header.trainer, published.header.base_height) in self._leaves
 
     def _read(self) -> None:
+        """Read the topic in the background. When ``catch_up`` asks, signal once the topic's current end is read."""
         awaited_ends: dict[int, int] | None = None
         while not self._stopped:
             try:
@@ -444,19 +450,21 @@ class BlockArrivals:
                 self._fail(error)
 
     def _note(self, block: Block) -> None:
-        seen = AnnouncedBlock(
+        """Record a block's arrival and wake the waiting threads. The block must follow the last one that arrived."""
+        arrival = AnnouncedBlock(
             block.height, time.monotonic(), block.header.num_decisions, compute_header_digest(block.header)
         )
         with self._condition:
-            expected = self._first + len(self._blocks)
-            parent = self._blocks[-1].digest if self._blocks else block.header.parent
-            if block.height != expected or block.header.parent != parent:
+            expected_height = self._first + len(self._blocks)
+            expected_parent = self._blocks[-1].digest if self._blocks else block.header.parent
+            if block.height != expected_height or block.header.parent != expected_parent:
                 raise VerificationError(
                     block.height,
                     "CHAIN-8",
-                    f"the ledger sent this block after block {expected - 1}, but the next block is {expected}",
+                    f"the ledger sent this block after block {expected_height - 1}, but the next block is "
+                    f"{expected_height}",
                 )
-            self._blocks.append(seen)
+            self._blocks.append(arrival)
             self._condition.notify_all()
 
     def _fail(self, error: FlobcError) -> None:

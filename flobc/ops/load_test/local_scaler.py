@@ -48,7 +48,7 @@ class LocalScaler:
 
     Args:
         root: The system's directory.
-        say: Is told which process starts or stops.
+        say: A function that tells the user which process starts or stops.
         timeout_s: The longest wait for the block that changes the validators.
     """
 
@@ -102,12 +102,12 @@ class LocalScaler:
         """
         plan = load_plan(self._root)
         if role == "validator":
-            running = [
+            running_addresses = [
                 address
                 for index, address in enumerate(plan.validators)
                 if get_process(self._root, role, index).pid is not None
             ]
-            return all(map(is_serving, running))
+            return all(map(is_serving, running_addresses))
 
         for index in _list_trainers(plan):
             process = get_process(self._root, role, index)
@@ -119,30 +119,32 @@ class LocalScaler:
         return all(_is_training(self._root, index) for index in self._started.intersection(_list_trainers(plan)))
 
     def _validate_trainers(self, plan: SystemPlan, replicas: int) -> None:
-        members = len(self._genesis.trainers)
+        """Check that this number of trainers fills whole processes, and that the chain would admit any new ones."""
+        num_founders = len(self._genesis.trainers)
         if replicas < 0:
             raise UsageError(f"The number of trainers cannot be {replicas}; give 0 or more.")
 
         per_process = plan.trainers_per_process
-        if replicas % per_process and replicas != members:
+        if replicas % per_process and replicas != num_founders:
             raise UsageError(
                 f"Each trainer process in {self._root} runs {per_process} trainers, so {replicas} are not possible; "
-                f"give a multiple of {per_process}, or all {members}, or start a system without --trainers-per-process."
+                f"give a multiple of {per_process}, or all {num_founders}, or start a system without "
+                "--trainers-per-process."
             )
-        if replicas <= members:
+        if replicas <= num_founders:
             return
 
-        if members % per_process:
+        if num_founders % per_process:
             raise UsageError(
                 f"Each trainer process in {self._root} runs {per_process} trainers, and the last one is not full, so "
-                f"no trainer can be added to the {members} of its genesis; start a system with a multiple of "
+                f"no trainer can be added to the {num_founders} of its genesis; start a system with a multiple of "
                 f"{per_process}."
             )
         self._validate_admission(replicas)
 
     def _validate_admission(self, replicas: int) -> None:
         """Check that the chain would admit the trainers beyond those of its genesis."""
-        members = len(self._genesis.trainers)
+        num_founders = len(self._genesis.trainers)
         admission = load_genesis(self._root).params.admission
         if get_server(self._root, "kafka").pid is not None:  # a plan may have changed it
             with closing(open_chain(self._root)) as reader:
@@ -150,7 +152,7 @@ class LocalScaler:
 
         if admission.mode == "allowlist":
             raise UsageError(
-                f"The chain in {self._root} admits only the {show_count(members, 'trainer')} of its genesis, not "
+                f"The chain in {self._root} admits only the {show_count(num_founders, 'trainer')} of its genesis, not "
                 f"{replicas}; start a chain with more (flobc up --dir DIR --trainers {replicas}) and scale it down, or "
                 "one that trainers may join (flobc up --dir DIR --admission open)."
             )
@@ -163,25 +165,26 @@ class LocalScaler:
         invitation = self._root / INVITATION
         if admission.mode == "invite" and not invitation.is_file():
             raise UsageError(
-                f"The chain in {self._root} has {show_count(members, 'trainer')} in its genesis, and more need an "
+                f"The chain in {self._root} has {show_count(num_founders, 'trainer')} in its genesis, and more need an "
                 f"invitation; create it with: flobc ops member invite --genesis {self._root} --key OPERATOR --max-uses "
-                f"{replicas - members} --until-height H --out {invitation}"
+                f"{replicas - num_founders} --until-height H --out {invitation}"
             )
 
     def _set_trainers(self, replicas: int) -> None:
+        """Stop or start trainer processes until ``replicas`` trainers run, and store that number in the plan."""
         plan = load_plan(self._root)
-        scaled = dataclasses.replace(plan, trainers=replicas)
-        wanted = set(_list_trainers(scaled))
+        scaled_plan = dataclasses.replace(plan, trainers=replicas)
+        wanted_processes = set(_list_trainers(scaled_plan))
 
         # Save the larger plan first: after an interruption `flobc down` still finds every running process.
-        save_plan(self._root, plan if replicas < plan.trainers else scaled)
-        self._stop("trainer", [index for index in _list_trainers(plan) if index not in wanted])
-        save_plan(self._root, scaled)
+        save_plan(self._root, plan if replicas < plan.trainers else scaled_plan)
+        self._stop("trainer", [index for index in _list_trainers(plan) if index not in wanted_processes])
+        save_plan(self._root, scaled_plan)
 
         for index in range(len(self._genesis.trainers), replicas):
             ensure_unused_key(self._root / "nodes" / f"trainer-{index}" / "key")
-        for index in sorted(wanted):
-            self._start(scaled, "trainer", index)
+        for index in sorted(wanted_processes):
+            self._start(scaled_plan, "trainer", index)
 
     def _stop(self, role: ScaledRole, indexes: Iterable[int]) -> None:
         processes = [get_process(self._root, role, index) for index in indexes]
@@ -268,7 +271,7 @@ def scale(scaler: Scaler, wanted: Mapping[ScaledRole, int], timeout_s: float = R
     """Set the number of nodes for each given role, and return when all nodes are ready.
 
     Args:
-        scaler: Scales a local system or a release.
+        scaler: The scaler of a local system or of a release.
         wanted: The number of nodes by role. Other roles stay as they are.
         timeout_s: The longest wait until all are ready.
 
@@ -279,7 +282,7 @@ def scale(scaler: Scaler, wanted: Mapping[ScaledRole, int], timeout_s: float = R
     for role, replicas in wanted.items():
         scaler.validate_replicas(role, replicas)
 
-    # Trainers first, because a block changes the validators, and without trainers a block comes only at the deadline.
+    # Scale trainers first. Changing the validators takes a block, and without trainers, blocks come only at deadlines.
     roles = [role for role in SCALED_ROLES if role in wanted]
     for role in roles:
         scaler.set_replicas(role, wanted[role])

@@ -142,23 +142,23 @@ class MeasurementFile:
         directory.mkdir(parents=True, exist_ok=True)
         self._path = directory / MEASUREMENTS
         # Tuples become lists, as in the stored file.
-        described = json.loads(json.dumps({"target": target, "plan": plan.describe()}))
+        description = json.loads(json.dumps({"target": target, "plan": plan.describe()}))
 
-        stored = read_regular(directory / PLAN, _MAX_BYTES)
-        if stored is None:
+        stored_plan = read_regular(directory / PLAN, _MAX_BYTES)
+        if stored_plan is None:
             if any(path.name != SOURCE for path in directory.iterdir()):
                 raise UsageError(
                     f"The directory {directory} is not empty and does not hold a load test; choose another --out."
                 )
             write_atomically(directory / SOURCE, [plan.source.encode()])
-            write_atomically(directory / PLAN, [json.dumps(described, indent=2).encode()])
+            write_atomically(directory / PLAN, [json.dumps(description, indent=2).encode()])
             return
 
-        changed = _find_change(stored, described)
-        if changed is not None:
+        changed_field = _find_change(stored_plan, description)
+        if changed_field is not None:
             raise UsageError(
-                f"The directory {directory} holds measurements of a plan with a different {changed}, which cannot be "
-                "compared; choose another --out, or continue with that plan."
+                f"The directory {directory} holds measurements of a plan with a different {changed_field}, which "
+                "cannot be compared; choose another --out, or continue with that plan."
             )
 
     def load(self) -> list[Measurement]:
@@ -183,11 +183,11 @@ def load_measurements(directory: Path) -> list[Measurement]:
 def _find_change(stored: bytes, described: Mapping[str, Any]) -> str | None:
     """Return the name of the first field in which two plans differ, or None."""
     try:
-        data = json.loads(stored)
-        now = described["plan"]
-        if data["target"] != described["target"]:
-            return f"target ({data['target']})"
-        return next((name for name in now if data["plan"].get(name) != now[name]), None)
+        stored_description = json.loads(stored)
+        current_plan = described["plan"]
+        if stored_description["target"] != described["target"]:
+            return f"target ({stored_description['target']})"
+        return next((name for name in current_plan if stored_description["plan"].get(name) != current_plan[name]), None)
     except (ValueError, KeyError, TypeError, AttributeError):
         return "form (its plan.json is damaged)"
 
@@ -204,6 +204,13 @@ def open_step_runner(
 ) -> Iterator[StepRunner]:
     """Context manager: connect to a system, follow its chain, and yield the ``StepRunner`` that measures steps.
 
+    Args:
+        system: The running system.
+        genesis: Its chain's genesis.
+        plan: The load plan.
+        timetable: The test's timetable, in which the runner records its activities.
+        say: A function that shows a message to the user.
+
     Raises:
         TransientError: If the ledgers or Kafka do not answer.
         DataError: If they do not have this chain.
@@ -212,13 +219,10 @@ def open_step_runner(
     with ExitStack() as stack:
         ledger = stack.enter_context(closing(LedgerClient(system.ledgers, tls)))
         reader = LedgerReader(system.ledgers, tls, genesis)
-        arrivals = stack.enter_context(BlockArrivals(reader))
+        arrivals = stack.enter_context(BlockArrivals(reader))  # closes the reader on exit
 
-        start = 0
-        if not system.is_new:
-            oldest = 0 if reader.first == 1 else reader.first  # ledgers may have deleted old blocks
-            start = max(oldest, reader.height - EARLIER_BLOCKS)
-        verifier = stack.enter_context(BlockVerifier(genesis, ledger, start, lambda: arrivals.height))
+        start_height = 0 if system.is_new else _choose_start_height(reader)
+        verifier = stack.enter_context(BlockVerifier(genesis, ledger, start_height, lambda: arrivals.height))
 
         delivery = None
         if system.kafka is not None:
@@ -226,9 +230,24 @@ def open_step_runner(
             topic = KafkaTopic(system.kafka, updates_name)
             delivery = stack.enter_context(DeliveryCheck(topic, lambda: arrivals.height, from_start=system.is_new))
 
-        announce = stack.enter_context(announcing(system.open_metrics, say))
-        observers = ChainObservers(arrivals, verifier, delivery)
-        yield StepRunner(system, plan, say, announce, timetable, genesis, observers)
+        set_dashboard_phase = stack.enter_context(announcing(system.open_metrics, say))
+        yield StepRunner(
+            system=system,
+            plan=plan,
+            say=say,
+            announce=set_dashboard_phase,
+            timetable=timetable,
+            genesis=genesis,
+            observers=ChainObservers(arrivals, verifier, delivery),
+        )
+
+
+def _choose_start_height(reader: LedgerReader) -> int:
+    """Return the height after which an existing chain is verified: ``EARLIER_BLOCKS`` before its head, if possible."""
+    # Verification starts from the genesis, at height 0, or from a stored block. Ledgers may have deleted old blocks.
+    has_all_blocks = reader.first == 1
+    lowest_start = 0 if has_all_blocks else reader.first
+    return max(lowest_start, reader.height - EARLIER_BLOCKS)
 
 
 @dataclass(frozen=True)
@@ -253,12 +272,12 @@ class StepRunner:
 
     Args:
         system: The running system, which this scales.
-        plan: Gives the lengths of the phases, and the timeouts.
-        say: Gets the messages for the user.
-        announce: Tells the dashboards the current step and phase.
-        timetable: Is told when each activity begins.
+        plan: The load plan, with the lengths of the phases and the timeouts.
+        say: A function that shows a message to the user.
+        announce: A function that tells the dashboards the current step and phase.
+        timetable: The test's timetable, in which each activity is recorded.
         genesis: The chain's genesis.
-        observers: They follow the chain already.
+        observers: The running threads that follow the chain's blocks and updates.
     """
 
     def __init__(
@@ -299,30 +318,30 @@ class StepRunner:
         joining_blocks = self._scale(step, counts)
 
         with ExitStack() as stack:
-            nodes = {
+            metrics_addresses = {
                 role: stack.enter_context(self._system.open_metrics(role, count)) for role, count in counts.items()
             }
             self._begin(step, "warm-up", Activity.WARM_UP, "warming up")
             self._await_window(self._plan.warm_up)
 
-            # Both readings follow a block, so they cover whole rounds.
+            # The counters are read just after a block, both before and after measuring, so they cover whole rounds.
             self._timetable.begin(Activity.READ_METRICS)
             stack.enter_context(self._verifier.pausing())
-            before = self._read_counters(nodes)
+            start_readings = self._read_counters(metrics_addresses)
             self._begin(step, "measure", Activity.MEASURE, "measuring")
             blocks = self._await_window(self._plan.measure)
             self._timetable.begin(Activity.READ_METRICS)
-            after = self._read_counters(nodes)
-            min_interval_s = read_min_interval(nodes["trainer"])
+            end_readings = self._read_counters(metrics_addresses)
+            min_interval_s = read_min_interval(metrics_addresses["trainer"])
 
             if drain:
                 self._drain(step)
             self._begin(step, "check", Activity.CHECK, "checking blocks and updates")
             checks = self._check()
 
-        measured = self._summarise(step, repeat, blocks, before, after)
+        measurement = self._summarise(step, repeat, blocks, start_readings, end_readings)
         return dataclasses.replace(
-            measured, checks=checks, min_interval_s=min_interval_s, joining_blocks=joining_blocks
+            measurement, checks=checks, min_interval_s=min_interval_s, joining_blocks=joining_blocks
         )
 
     def _begin(self, step: LoadStep, phase: Phase, activity: Activity, description: str) -> None:
@@ -334,18 +353,24 @@ class StepRunner:
         return _Readings(busy, self._system.meter.read())
 
     def _scale(self, step: LoadStep, counts: Mapping[ScaledRole, int]) -> int | None:
-        """Set the numbers of nodes, wait until all trainers take part, and return ``Measurement.joining_blocks``."""
-        present = read_step(self._system.scaler)
-        first = self._arrivals.height + 1
-        if (scaling := find_scaling(present, step)) is not None:
-            self._begin(step, "scale", scaling, f"scaling from {present.name}")
+        """Set the numbers of nodes, and wait until all trainers take part.
+
+        Returns:
+            How many blocks it took until all trainers took part once they were ready, or None if none was added.
+        """
+        present_step = read_step(self._system.scaler)
+        first_height = self._arrivals.height + 1
+        if (scaling := find_scaling(present_step, step)) is not None:
+            self._begin(step, "scale", scaling, f"scaling from {present_step.name}")
         scale(self._system.scaler, counts, self._plan.ready_timeout_s)
 
-        ready = self._arrivals.height
+        ready_height = self._arrivals.height
         self._begin(step, "scale", Activity.AWAIT_UPDATES, "waiting for all trainers to take part")
         self._await_trainers(step)
-        adds_trainers = present.trainers < step.trainers
-        return self._decisions.count_joining_blocks(first, ready, step.trainers) if adds_trainers else None
+        adds_trainers = present_step.trainers < step.trainers
+        return (
+            self._decisions.count_joining_blocks(first_height, ready_height, step.trainers) if adds_trainers else None
+        )
 
     def _await_trainers(self, step: LoadStep) -> None:
         """Wait until the newest blocks contain updates of all trainers."""
@@ -395,10 +420,10 @@ class StepRunner:
 
     def _check_heads(self, height: int) -> str:
         """Check that all ledgers reached the same head."""
-        seen = {block.height: block.digest for block in self._arrivals.list_blocks(0)}
+        digests_by_height = {block.height: block.digest for block in self._arrivals.list_blocks(0)}
         for address in self._system.ledgers:
             wait_until(
-                functools.partial(_is_at, address, height, seen),
+                functools.partial(_is_at, address, height, digests_by_height),
                 f"{address} to be at height {height}",
                 DELIVERY_CHECK_S,
             )
@@ -467,14 +492,14 @@ def _describe_settings(task: str, params: ChainParams) -> str:
     )
 
 
-def _is_at(address: str, height: int, seen: dict[int, bytes]) -> bool:
+def _is_at(address: str, height: int, digests_by_height: dict[int, bytes]) -> bool:
     """Return whether a ledger has reached a height. Raise VerificationError if its head is not one that was seen."""
     with closing(LedgerClient((address,), find_tls())) as client:
         head = client.get_head()
     if head is None or head.height < height:
         return height == 0
     digest = compute_header_digest(head.header)
-    if seen.get(head.height, digest) != digest:
+    if digests_by_height.get(head.height, digest) != digest:
         raise VerificationError(head.height, "CHAIN-6", f"the ledger {address} has a different head than the others")
     return True
 

@@ -27,7 +27,10 @@ _READERS = 8
 
 
 def read_busy(addresses: Sequence[str], say: Say) -> BusyReadings:
-    """Read all processes, or none if one does not answer: it might be the busiest."""
+    """Return how long each process has computed so far, with the time of the reading.
+
+    If any process does not answer, say so and return no readings, because that process might be the busiest.
+    """
 
     def read(address: str) -> tuple[float, float]:
         busy_s = read_metric(address, "flobc_busy_seconds_total")
@@ -80,6 +83,10 @@ def announcing(open_metrics: OpenMetrics, say: Say) -> Iterator[Announce]:
 
 
 def _send_phases(addresses: Sequence[str], paths: queue.SimpleQueue[str], say: Say) -> None:
+    """Send each phase from the queue to the nodes' metrics ports, and repeat it every ``PHASE_RENEWAL_S`` seconds.
+
+    A phase is the path of a request. The bare ``PHASE_PATH`` is the last one. Only the first failure is reported.
+    """
     path = paths.get()
     has_failed = False
     while True:

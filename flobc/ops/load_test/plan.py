@@ -155,13 +155,13 @@ def parse_ratio(text: str, nodes: int) -> LoadStep:
 
     trainers = int(match[1])
     validators = int(match[2])
-    share, rest = divmod(nodes, trainers + validators)
-    if rest or not share:
+    multiple, rest = divmod(nodes, trainers + validators)
+    if rest or not multiple:
         raise UsageError(
             f"does not divide {nodes} nodes evenly: {nodes} is not a multiple of {trainers} + {validators}; give "
             "another ratio or number of nodes."
         )
-    return LoadStep(trainers=trainers * share, validators=validators * share)
+    return LoadStep(trainers=trainers * multiple, validators=validators * multiple)
 
 
 def load_load_plan(path: Path) -> LoadPlan:
@@ -197,6 +197,7 @@ def read_plan(name: str, text: str) -> LoadPlan:
 
 
 def _list_steps(source: SourceFile, file: _PlanFile) -> tuple[LoadStep, ...]:
+    """Return the steps of a plan's file, which gives either ``steps``, or ``nodes`` with ``ratios``."""
     has_ratios = "ratios" in file.model_fields_set
     if ("steps" in file.model_fields_set) == has_ratios:
         raise source.build_error("", "needs either steps (with trainers and validators) or nodes with ratios.")

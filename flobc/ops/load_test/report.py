@@ -187,13 +187,13 @@ class LoadResults:
 def compute_results(plan: LoadPlan, measurements: Sequence[Measurement]) -> LoadResults:
     """Return the results of all steps that were measured at least once."""
     by_step = {step: [each for each in measurements if each.step == step] for step in plan.steps}
-    measured = [step for step in plan.steps if by_step[step]]
-    if not measured:
+    measured_steps = [step for step in plan.steps if by_step[step]]
+    if not measured_steps:
         return LoadResults((), None)
 
-    smallest = min(measured, key=lambda step: step.trainers)
-    base_rate = statistics.fmean(each.updates_per_s for each in by_step[smallest]) / smallest.trainers
-    points = tuple(_build_point(plan, step, by_step[step], base_rate) for step in measured)
+    smallest_step = min(measured_steps, key=lambda step: step.trainers)
+    base_rate = statistics.fmean(each.updates_per_s for each in by_step[smallest_step]) / smallest_step.trainers
+    points = tuple(_build_point(plan, step, by_step[step], base_rate) for step in measured_steps)
     fit = fit_curve(select_fitted(points))
     return LoadResults(points, fit, describe_conclusion(measurements, plan.max_machine_share))
 
@@ -204,10 +204,10 @@ def select_series(points: Sequence[StepResult]) -> list[StepResult]:
     These are the points with the most common number of validators, because another number changes what each trainer
     costs. If they are too few for a curve, as in a plan of ratios, all points are returned.
     """
-    ordered = sorted(points, key=lambda point: (point.step.trainers, point.step.validators))
-    usual = max(statistics.multimode(point.step.validators for point in points), default=0)
-    alike = [point for point in ordered if point.step.validators == usual]
-    return alike if len(alike) >= MIN_FIT else ordered
+    sorted_points = sorted(points, key=lambda point: (point.step.trainers, point.step.validators))
+    usual_validators = max(statistics.multimode(point.step.validators for point in points), default=0)
+    matching_points = [point for point in sorted_points if point.step.validators == usual_validators]
+    return matching_points if len(matching_points) >= MIN_FIT else sorted_points
 
 
 def select_fitted(points: Sequence[StepResult]) -> list[StepResult]:
@@ -222,53 +222,53 @@ def fit_curve(points: Sequence[StepResult]) -> Fit | None:
         return None
 
     trainers = [point.step.trainers for point in usable]
-    seconds = [point.step.trainers / point.updates_per_s.mean for point in usable]
-    slope, start = statistics.linear_regression(trainers, seconds)
+    round_times_s = [point.step.trainers / point.updates_per_s.mean for point in usable]
+    slope, intercept = statistics.linear_regression(trainers, round_times_s)
 
     # Neither part of a round can be negative.
     if slope <= 0:
-        return Fit(fixed_s=statistics.fmean(seconds), per_trainer_s=0.0)
-    if start <= 0:
-        return Fit(fixed_s=0.0, per_trainer_s=statistics.fmean(seconds) / statistics.fmean(trainers))
-    return Fit(fixed_s=start, per_trainer_s=slope)
+        return Fit(fixed_s=statistics.fmean(round_times_s), per_trainer_s=0.0)
+    if intercept <= 0:
+        return Fit(fixed_s=0.0, per_trainer_s=statistics.fmean(round_times_s) / statistics.fmean(trainers))
+    return Fit(fixed_s=intercept, per_trainer_s=slope)
 
 
 def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement], base_rate: float) -> StepResult:
     """Combine a step's repeats. ``base_rate`` is the throughput per trainer that counts as fully efficient."""
-    rate = estimate_mean([each.updates_per_s for each in repeats], NOT_NEGATIVE)
-    decided = sum(each.decided for each in repeats)
+    rate = estimate_mean([repeat.updates_per_s for repeat in repeats], NOT_NEGATIVE)
+    num_decided = sum(repeat.decided for repeat in repeats)
     work = compute_work(repeats)
 
-    rounds_s = [seconds for each in repeats for seconds in each.round_s]
-    mean_round_s = sum(each.seconds for each in repeats) / len(rounds_s)
+    rounds_s = [seconds for repeat in repeats for seconds in repeat.round_s]
+    mean_round_s = sum(repeat.seconds for repeat in repeats) / len(rounds_s)
     computing_s: dict[str, float] = {}
     for role in SCALED_ROLES:
-        if all(role in each.busy_share for each in repeats):
-            computing_s[role] = sum(each.busy_share[role] * each.seconds for each in repeats) / len(rounds_s)
+        if all(role in repeat.busy_share for repeat in repeats):
+            computing_s[role] = sum(repeat.busy_share[role] * repeat.seconds for repeat in repeats) / len(rounds_s)
 
-    roles = sorted({role for each in repeats for role in each.cores})
-    machine_share = _find_highest(each.machine_share for each in repeats)
+    roles = sorted({role for repeat in repeats for role in repeat.cores})
+    machine_share = _find_highest(repeat.machine_share for repeat in repeats)
 
     return StepResult(
         step=step,
         repeats=len(repeats),
         rounds=len(rounds_s),
         updates_per_s=rate,
-        accepted_share=sum(each.accepted for each in repeats) / decided if decided else 0.0,
+        accepted_share=sum(repeat.accepted for repeat in repeats) / num_decided if num_decided else 0.0,
         round_p50_s=compute_percentile(rounds_s, 0.5),
         round_p95_s=compute_percentile(rounds_s, 0.95),
         round_p99_s=compute_percentile(rounds_s, 0.99),
         efficiency=rate.mean / step.trainers / base_rate if base_rate else 0.0,
-        cores={role: statistics.fmean(each.cores.get(role, 0.0) for each in repeats) for role in roles},
+        cores={role: statistics.fmean(repeat.cores.get(role, 0.0) for repeat in repeats) for role in roles},
         machine_share=machine_share,
-        others_share=_find_highest(each.others_share for each in repeats),
+        others_share=_find_highest(repeat.others_share for repeat in repeats),
         marked=machine_share is not None and machine_share > plan.max_machine_share,
         computing_s=computing_s,
         waiting_s={role: mean_round_s - seconds for role, seconds in computing_s.items()},
         passes=work.passes,
         shortened_share=work.shortened_share,
         limit=find_limit(repeats, plan.max_machine_share),
-        joining_blocks=_find_highest(each.joining_blocks for each in repeats),
+        joining_blocks=_find_highest(repeat.joining_blocks for repeat in repeats),
     )
 
 
@@ -298,6 +298,7 @@ def draw(results: LoadResults, output: Path) -> None:
 
 
 def _build_measured_lines(points: Sequence[StepResult]) -> list[Line]:
+    """Return the measured throughputs for the plot. Points that the machine limited form a separate line."""
     lines = []
     for marked, name in ((False, "measured, 95 % interval"), (True, "machine too busy, excluded")):
         places = [place for place, point in enumerate(points) if point.marked is marked]
@@ -385,43 +386,44 @@ def describe_finding(plan: LoadPlan, results: LoadResults) -> str:
     """Say in a few sentences which ratio saturates the system."""
     best = results.best
     fit = results.fit
-    marked = [point for point in results.points if point.marked]
+    marked_points = [point for point in results.points if point.marked]
     if best is None:
         return "There are no measurements yet."
 
-    words = f"Highest throughput: {best.updates_per_s} updates/s at {best.step.name}."
+    summary = f"Highest throughput: {best.updates_per_s} updates/s at {best.step.name}."
     if len(results.points) > 1:
-        words += f" {describe_work([point.work for point in results.points])}"
-    if marked:
-        words += (
-            f" At {len(marked)} of {len(results.points)} points, a machine used more than {plan.max_machine_share:.0%} "
-            "of its processors. These points are marked and excluded from the curve, because the machine limited them."
+        summary += f" {describe_work([point.work for point in results.points])}"
+    if marked_points:
+        summary += (
+            f" At {len(marked_points)} of {len(results.points)} points, a machine used more than "
+            f"{plan.max_machine_share:.0%} of its processors. These points are marked and excluded from the curve, "
+            "because the machine limited them."
         )
 
     if not is_equal_work([point.work for point in select_fitted(results.points)]):
-        return words
+        return summary
     if fit is None:
-        return f"{words} Too few points to find the saturating ratio: it takes three unmarked numbers of trainers."
+        return f"{summary} Too few points to find the saturating ratio: it takes three unmarked numbers of trainers."
     if not math.isfinite(fit.knee):
-        return f"{words} No saturation: each trainer adds as much throughput as the first one."
+        return f"{summary} No saturation: each trainer adds as much throughput as the first one."
     if results.saturated is None:  # the knee would be an extrapolation, often of noise
-        return f"{words} No ratio of this plan saturates the system."
+        return f"{summary} No ratio of this plan saturates the system."
 
-    bend = (
+    knee_text = (
         f"Beyond {fit.knee:.1f} trainers, each further trainer adds less than half as much throughput as the first "
         f"one. The curve's maximum is {fit.ceiling:.3g} updates/s"
     )
     if all(point.step.trainers >= fit.knee for point in results.points):
-        return f"{words} {bend}. Every ratio of this plan has more trainers than that; try fewer."
-    return f"{words} {bend}. **{results.saturated.step.name} saturates the system.**"
+        return f"{summary} {knee_text}. Every ratio of this plan has more trainers than that; try fewer."
+    return f"{summary} {knee_text}. **{results.saturated.step.name} saturates the system.**"
 
 
 def describe_quiet(results: LoadResults) -> str:
     """Say whether other processes worked on the measured machines, because they make the system slower."""
-    known = [(point.others_share, point.step.name) for point in results.points if point.others_share is not None]
-    if not known:
+    known_shares = [(point.others_share, point.step.name) for point in results.points if point.others_share is not None]
+    if not known_shares:
         return "It is unknown how busy the machines were with other processes."
-    share, name = max(known)
+    share, name = max(known_shares)
     if share <= QUIET_SHARE:
         return f"The machines were quiet: other processes used at most {share:.0%} of the processors."
     return (
@@ -462,6 +464,7 @@ def build_markdown(plan: LoadPlan, target: str, results: LoadResults, measuremen
 
 
 def _build_deadlines(measurements: Sequence[Measurement]) -> list[str]:
+    """Return a Markdown paragraph on the rounds that waited for their deadline, or no lines if none did."""
     names = dict.fromkeys(each.step.name for each in measurements if each.deadlines)
     if not names:
         return []
@@ -504,6 +507,7 @@ def _list_cells(point: StepResult, roles: Sequence[str]) -> list[str]:
 
 
 def _build_waiting(results: LoadResults) -> list[str]:
+    """Return the Markdown lines of the section on how long each role computes and waits in a round."""
     titles = [f"{role} {verb} (s)" for role in SCALED_ROLES for verb in ("computes", "waits")]
     rows = []
     for point in results.points:
@@ -534,6 +538,7 @@ def _build_fit(results: LoadResults) -> list[str]:
 
 
 def _build_conditions(plan: LoadPlan, target: str, measurements: Sequence[Measurement]) -> list[str]:
+    """Return the Markdown list that says where, with which settings and for how long the test measured."""
     steps: dict[str, list[str]] = {}
     for settings, name in dict.fromkeys((each.settings, each.step.name) for each in measurements if each.settings):
         steps.setdefault(settings, []).append(name)

@@ -43,7 +43,7 @@ def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadRun:
         plan: Which steps to measure, how often and for how long.
         target: The system to measure.
         output: The directory for measurements and report.
-        say: Gets the messages about the progress.
+        say: A function that shows the progress to the user.
 
     Raises:
         UsageError: If a step is not possible.
@@ -56,12 +56,12 @@ def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadRun:
     file = MeasurementFile(output, plan, target.name)
 
     done = {(measurement.repeat, measurement.step) for measurement in file.load()}
-    missing = len(plan.steps) * plan.repeats - len(done)
+    num_missing = len(plan.steps) * plan.repeats - len(done)
     if done:
-        say(f"{len(done)} measurements exist already, {missing} are missing.")
+        say(f"{len(done)} measurements exist already, {num_missing} are missing.")
 
     try:
-        if missing:
+        if num_missing:
             _measure(plan, target, done, file, timetable, say)
     finally:
         timetable.begin(Activity.REPORT, "Writing the report")
@@ -84,31 +84,44 @@ def _measure(
     with ExitStack() as stack:
         system = stack.enter_context(target.open())
         state = _read_state(system)
-        present = read_step(system.scaler)
-        missing = [each for each in plan.list_sweep(present.validators) if each not in done]
+        present_step = read_step(system.scaler)
+        missing_repeats = [each for each in plan.list_sweep(present_step.validators) if each not in done]
         suspends_backstop = _can_suspend_backstop(system, state, say)
 
-        steps = [step for _, step in missing]
-        ending = _choose_ending(system, changes_chain=suspends_backstop or steps[-1].validators != present.validators)
-        opening = [Activity.SUSPEND_BACKSTOP] if suspends_backstop else []
-        timetable.expect([*opening, Activity.CONNECT, *list_step_activities(present, steps), ending, Activity.REPORT])
-        say(f"{show_count(len(missing), 'measurement')} to make. This takes {timetable.describe_time_left()}.")
+        steps = [step for _, step in missing_repeats]
+        last_activity = _choose_ending(
+            system, changes_chain=suspends_backstop or steps[-1].validators != present_step.validators
+        )
+        first_activities = [Activity.SUSPEND_BACKSTOP] if suspends_backstop else []
+        timetable.expect(
+            [
+                *first_activities,
+                Activity.CONNECT,
+                *list_step_activities(present_step, steps),
+                last_activity,
+                Activity.REPORT,
+            ]
+        )
+        say(f"{show_count(len(missing_repeats), 'measurement')} to make. This takes {timetable.describe_time_left()}.")
 
-        # The stack unwinds backwards. Trainers return first, because only a block can change a rule.
+        # The stack undoes these steps in reverse order. The trainers are restored before the backstop, because
+        # turning the backstop on takes a block, and the last measurement has stopped all trainers.
         if not system.is_new:
             stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s))
         if suspends_backstop:
             stack.callback(_report_changed_rules, system, state, say)
             stack.enter_context(suspending_backstop(system.backstop, state.params, timetable, say))
             stack.enter_context(restoring(system.scaler, say, plan.ready_timeout_s, ("trainer",)))
-        stack.callback(timetable.begin, ending, "Stopping the system" if system.is_new else "Restoring the system")
+        stack.callback(
+            timetable.begin, last_activity, "Stopping the system" if system.is_new else "Restoring the system"
+        )
 
         timetable.begin(Activity.CONNECT)
         runner = stack.enter_context(open_step_runner(system, state.genesis, plan, timetable, say))
         try:
-            for number, (repeat, step) in enumerate(missing, 1):
-                say(f"Measurement {number} of {len(missing)}: {step.name}, repeat {repeat} of {plan.repeats}")
-                measurement = runner.measure(step, repeat, drain=number == len(missing))
+            for number, (repeat, step) in enumerate(missing_repeats, 1):
+                say(f"Measurement {number} of {len(missing_repeats)}: {step.name}, repeat {repeat} of {plan.repeats}")
+                measurement = runner.measure(step, repeat, drain=number == len(missing_repeats))
                 file.append(measurement)
                 say(describe_measurement(measurement))
         except BaseException:

@@ -66,19 +66,20 @@ def read_step(scaler: Scaler) -> LoadStep:
 @contextmanager
 def restoring(scaler: Scaler, say: Say, timeout_s: float, roles: Sequence[ScaledRole] = SCALED_ROLES) -> Iterator[None]:
     """Restore the original numbers of these nodes on exit, with retries after transient errors."""
-    before: Mapping[ScaledRole, int] = {role: scaler.get_replicas(role) for role in roles}
+    original_counts: Mapping[ScaledRole, int] = {role: scaler.get_replicas(role) for role in roles}
     try:
         yield
     finally:
-        changed: set[ScaledRole] = set()
+        changed_roles: set[ScaledRole] = set()
 
         def set_back() -> bool:
-            for role, replicas in before.items():
+            """Restore each number that differs, and return whether all restored nodes are ready."""
+            for role, replicas in original_counts.items():
                 if scaler.get_replicas(role) != replicas:
                     say(f"Restoring {show_count(replicas, role)} ...")
-                    changed.add(role)
+                    changed_roles.add(role)
                     scaler.set_replicas(role, replicas)
-            return all(scaler.is_ready(role) for role in changed)
+            return all(scaler.is_ready(role) for role in changed_roles)
 
         wait_until(set_back, "the original numbers of nodes to be restored", timeout_s)
 
@@ -88,6 +89,12 @@ class OwnSystem:
 
     Its genesis has the plan's largest numbers of trainers and validators, so each node keeps its own shard. It has no
     backstop, unless the plan asks for one.
+
+    Args:
+        root: The directory for the new system.
+        plan: The load plan, which has the system's settings.
+        say: A function that shows a message to the user.
+        keep: Whether to keep the directory after the test, as ``--keep`` asks. After a failure, it is always kept.
     """
 
     name = "a system of its own on this machine"
@@ -97,7 +104,7 @@ class OwnSystem:
         self._root = root
         self._plan = plan
         self._say = say
-        self._keep = keep
+        self._keeps_directory = keep
 
     def validate(self, steps: Sequence[LoadStep]) -> None:
         """Check that the plan's settings work with every step.
@@ -110,18 +117,22 @@ class OwnSystem:
 
     @contextmanager
     def open(self) -> Iterator[LoadTarget]:
-        """Start the system, and stop it afterwards."""
+        """Context manager: create and start the system, and yield it. On exit, stop it and delete its directory.
+
+        The directory stays if the user asked for that, or after a FlobcError, so that the logs can be read.
+        """
         root = self._root
         plan = self._plan
         trainers = max(step.trainers for step in plan.steps)
         validators = max(step.validators for step in plan.steps)
-        given = {**plan.given, "trainers": trainers, "validators": validators}
-        if "max_regression" not in given and has_backstop(resolve(given, purpose="system").settings.params):
-            given |= read_values({"max_regression": "0%"})
-        settings, task = resolve(given, purpose="system")
+        parameters = {**plan.given, "trainers": trainers, "validators": validators}
+        # The backstop would make rounds differ in their work, so it is off unless the plan sets it.
+        if "max_regression" not in parameters and has_backstop(resolve(parameters, purpose="system").settings.params):
+            parameters |= read_values({"max_regression": "0%"})
+        settings, task = resolve(parameters, purpose="system")
         create_system(root, settings, task, plan.ledgers)
 
-        keeps_directory = self._keep
+        keeps_directory = self._keeps_directory
         try:
             start_system(root, plan.ledgers, self._say)
             yield build_local_target(root, self._say, plan.ready_timeout_s, is_new=True)
@@ -166,7 +177,7 @@ class RunningSystem(_ExistingSystem):
 
     def __init__(self, root: Path, plan: LoadPlan, say: Say) -> None:
         self.name = f"the system in {root}"
-        load_plan(root)  # a run is not a system
+        load_plan(root)  # raises if the directory holds no system, for example only a run
         self._scaler = LocalScaler(root)
         self._root = root
         self._plan = plan
@@ -207,10 +218,10 @@ class RunningRelease(_ExistingSystem):
     Args:
         release: The release, on whose one chain all steps are measured.
         plan: The load plan.
-        say: Gets the messages for the user.
+        say: A function that shows a message to the user.
         ledger: Addresses of its ledgers that are reachable without port forwarding.
         kafka: Such an address of its Kafka.
-        helm: Upgrades the release. Steps with another number of validators need it.
+        helm: The means to upgrade the release. Steps with another number of validators need it.
     """
 
     usual_s = USUAL_RELEASE_S

@@ -64,6 +64,7 @@ def _reservations() -> Iterator[dict[int, float]]:
 
 
 def _read(text: str) -> dict[int, float]:
+    """Return the ports in the shared file that are still reserved, each with the time when it was given out."""
     now_s = time.time()
     reserved = {}
     for line in text.splitlines():

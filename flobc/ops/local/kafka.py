@@ -34,7 +34,7 @@ _JVM_OPTIONS = ("-Xms256m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLev
 
 
 @dataclass(frozen=True)
-class Runner:
+class JavaRunner:
     """How to run Kafka's Java classes on this machine, and the address on which the broker must listen."""
 
     program: tuple[str, ...]
@@ -46,7 +46,7 @@ class Runner:
         return [*self.program, main_class, *arguments]
 
 
-def find_runner(directory: Path, port: int) -> Runner:
+def find_runner(directory: Path, port: int) -> JavaRunner:
     """Return how to run Kafka here, with data in ``directory`` and clients at ``port``.
 
     The first call may download Kafka.
@@ -58,7 +58,7 @@ def find_runner(directory: Path, port: int) -> Runner:
         return _build_docker_runner(directory, port)
     if read_java_version() >= _MIN_JAVA and (_find_jars() or shutil.which("mvn")):
         program = ("java", *_JVM_OPTIONS, "-cp", f"{fetch_jars()}/*")
-        return Runner(program, "127.0.0.1")
+        return JavaRunner(program, "127.0.0.1")
     raise UsageError(
         f"Kafka cannot run here, because it needs a running Docker engine, or Java {_MIN_JAVA} and Maven. "
         "Install Java and Maven (Debian, Ubuntu: sudo apt install openjdk-17-jre-headless maven) and try again."
@@ -86,19 +86,32 @@ def fetch_jars() -> Path:
 
 
 def _fetch_jars_into(cache: Path) -> Path:
-    with tempfile.TemporaryDirectory(dir=cache.parent, prefix=f"{cache.name}-") as folder:
-        command = ["mvn", "-q", "-B", "-f", str(_POM), f"-Dkafka.version={KAFKA_VERSION}", "-DincludeScope=runtime"]
-        command += [f"-DoutputDirectory={folder}/new/libs", "dependency:copy-dependencies"]
+    """Download Kafka's jars with Maven into the new folder ``cache``, and return its subfolder with the jars."""
+    # Download beside the cache and rename at the end. The rename is atomic, so an incomplete download is never used.
+    with tempfile.TemporaryDirectory(dir=cache.parent, prefix=f"{cache.name}-") as temporary_folder:
+        download = Path(temporary_folder, "new")
+        command = [
+            "mvn",
+            "-q",  # print only errors
+            "-B",  # never ask for input
+            "-f",
+            str(_POM),
+            f"-Dkafka.version={KAFKA_VERSION}",
+            "-DincludeScope=runtime",
+            f"-DoutputDirectory={download}/libs",
+            "dependency:copy-dependencies",
+        ]
+
         try:
-            run = subprocess.run(command, capture_output=True, text=True, timeout=_FETCH_TIMEOUT_S, check=False)
+            maven = subprocess.run(command, capture_output=True, text=True, timeout=_FETCH_TIMEOUT_S, check=False)
         except (OSError, subprocess.TimeoutExpired) as error:
             raise UsageError(f"Cannot download Kafka with Maven: {error}; check the network and try again.") from error
-        if run.returncode:
-            lines = (run.stdout + run.stderr).strip().splitlines()
-            first = lines[0] if lines else f"exit status {run.returncode}"
-            raise UsageError(f"Cannot download Kafka with Maven: {first}; check the network and try again.")
+        if maven.returncode != 0:
+            output_lines = (maven.stdout + maven.stderr).strip().splitlines()
+            cause = output_lines[0] if output_lines else f"exit status {maven.returncode}"
+            raise UsageError(f"Cannot download Kafka with Maven: {cause}; check the network and try again.")
 
-        Path(folder, "new").rename(cache)  # atomic, so an incomplete folder is never used
+        download.rename(cache)
     return cache / "libs"
 
 
@@ -120,11 +133,11 @@ def _is_docker_ready() -> bool:
     return bool(ask("docker", "pull", "--quiet", _IMAGE, timeout_s=_FETCH_TIMEOUT_S).strip())
 
 
-def _build_docker_runner(directory: Path, port: int) -> Runner:
+def _build_docker_runner(directory: Path, port: int) -> JavaRunner:
     name = f"flobc-kafka-{port}"
     program = ["docker", "run", "--rm", "--name", name, "--user", f"{os.getuid()}:{os.getgid()}"]
     program += ["-v", f"{directory}:{directory}", "-p", f"127.0.0.1:{port}:{port}", "--entrypoint", "java", _IMAGE]
-    return Runner((*program, *_JVM_OPTIONS, "-cp", "/opt/kafka/libs/*"), "0.0.0.0", name)
+    return JavaRunner((*program, *_JVM_OPTIONS, "-cp", "/opt/kafka/libs/*"), "0.0.0.0", name)
 
 
 NOTHING_MORE: Mapping[str, str] = MappingProxyType({})
@@ -166,7 +179,7 @@ def start_kafka(
     The first start on a machine may download Kafka, which takes a minute.
 
     Args:
-        directory: Holds the broker's data. A directory that was used before keeps its topics.
+        directory: The directory for the broker's data. A directory that was used before keeps its topics.
         port: The broker's port. The default is the last port that was used with this directory, or else a free one.
         more: Broker properties that override ``_PROPERTIES``. They may use the same placeholders.
         format_options: Arguments for Kafka's storage tool, which prepares a new directory.
@@ -184,6 +197,7 @@ def start_kafka(
 
     old_port, controller_port = _read_ports(properties)
     port = port or old_port or find_free_port(_HOST)
+    # A broker that has just stopped may still hold its old port for a moment.
     require_free_port("Kafka", _HOST, port, _PORT_TIMEOUT_S if port == old_port else 0)
     runner = find_runner(directory, port)
 
@@ -219,15 +233,18 @@ def _read_ports(properties: Path) -> tuple[int | None, int | None]:
     return (int(match[1]), int(match[2])) if match else (None, None)
 
 
-def _format_once(runner: Runner, directory: Path, properties: Path, options: Sequence[str]) -> None:
+def _format_once(runner: JavaRunner, directory: Path, properties: Path, options: Sequence[str]) -> None:
+    """Prepare a new data directory with Kafka's storage tool. Do nothing if it was prepared before."""
     if (directory / "data" / "meta.properties").exists():
         return
-    # As `kafka-storage random-uuid`, without starting Java. The "F" avoids a leading "-", which would be an option.
-    cluster = "F" + base64.urlsafe_b64encode(uuid.uuid4().bytes).decode()[1:22]
-    _run_tool(runner, "format", "--standalone", "--ignore-formatted", "-t", cluster, "-c", str(properties), *options)
+
+    # Make a cluster id like `kafka-storage random-uuid` does, but without starting Java. Its first character is
+    # replaced by "F", because an id that begins with "-" would be read as an option.
+    cluster_id = "F" + base64.urlsafe_b64encode(uuid.uuid4().bytes).decode()[1:22]
+    _run_tool(runner, "format", "--standalone", "--ignore-formatted", "-t", cluster_id, "-c", str(properties), *options)
 
 
-def _run_tool(runner: Runner, *arguments: str) -> str:
+def _run_tool(runner: JavaRunner, *arguments: str) -> str:
     command = runner.build_command("kafka.tools.StorageTool", *arguments)
     try:
         run = subprocess.run(command, capture_output=True, text=True, timeout=_FORMAT_TIMEOUT_S, check=False)

@@ -62,25 +62,25 @@ class Launch:
 def start_together(launches: Sequence[Launch], genesis: Genesis) -> None:
     """Start those services of a chain that do not run, in this order. Do not wait until they are ready.
 
-    A service also gets the modules of those before it.
+    A helper process, which runs this module, forks the services. Each inherits the imports of the services before it.
 
     Raises:
         FlobcError: If one cannot be started.
     """
-    stopped = [launch for launch in launches if launch.process.pid is None]
-    if not stopped:
+    pending_launches = [launch for launch in launches if launch.process.pid is None]
+    if not pending_launches:
         return
 
-    done = subprocess.run(
+    helper = subprocess.run(
         [sys.executable, "-P", "-m", __name__],
-        input=pickle.dumps((os.getpid(), stopped, genesis)),
+        input=pickle.dumps((os.getpid(), pending_launches, genesis)),
         env={**os.environ, **ONE_THREAD},
         capture_output=True,
         start_new_session=True,
         check=False,
     )
-    if done.returncode:
-        cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
+    if helper.returncode:
+        cause = helper.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {helper.returncode}"
         raise FlobcError(f"The services cannot be started ({cause}).")
 
 
@@ -98,7 +98,7 @@ def fork_services(parent: int, launches: Sequence[Launch], genesis: Genesis) -> 
     Args:
         parent: The process id of the command. No further service starts once it has ended.
         launches: The services, in order.
-        genesis: Says which kernels and libraries they need.
+        genesis: The chain's genesis, which decides the kernels and libraries that they need.
 
     Returns:
         In each fork, the service that it must ``become``. In this process, None.

@@ -32,7 +32,7 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
         root: The system's directory.
         count: The new number of validators.
         timeout_s: The longest wait for a block that carries out the change.
-        say: Gets the messages about the progress.
+        say: A function that shows the progress to the user.
 
     Raises:
         UsageError: If the keys are no quorum.
@@ -41,7 +41,9 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
     """
     genesis = load_genesis(root)
     identities = [ensure_key(root, "validator", index) for index in range(count)]
-    wanted = {identity.public_key: name_by_number("validator", index) for index, identity in enumerate(identities)}
+    names_by_key = {
+        identity.public_key: name_by_number("validator", index) for index, identity in enumerate(identities)
+    }
     # New validators start first, because they must confirm the plan that adds them (CHAIN-15).
     _start_validators(root, count, say)
 
@@ -50,14 +52,14 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
     log_name, _ = get_topic_names(genesis)
     log = KafkaTopic(KafkaSettings(system.kafka, "reconfigure"), log_name)
     with log, closing(LedgerClient(system.ledgers)) as ledger:
-        while (plan := approve_validators(genesis, ledger, log, wanted, keys)) is not None:
+        while (plan := approve_validators(genesis, ledger, log, names_by_key, keys)) is not None:
             state = wait_for_plan(genesis, ledger, plan, timeout_s, say)
             say(f"Block {state.configured_at} has appointed {len(state.validators)} validators.")
 
-    leaving = [get_process(root, "validator", index) for index in range(count, len(system.validators))]
-    for process in leaving:
+    leaving_processes = [get_process(root, "validator", index) for index in range(count, len(system.validators))]
+    for process in leaving_processes:
         say(f"{process.name} stops")
-    stop_processes(leaving)
+    stop_processes(leaving_processes)
     save_plan(root, dataclasses.replace(system, validators=system.validators[:count]))
 
 
@@ -73,9 +75,9 @@ def _start_validators(root: Path, count: int, say: Say) -> None:
     save_plan(root, system)  # first, so that `flobc down` finds every process after an interruption
 
     settings = load_settings(root, load_genesis(root).params)
-    stopped = [index for index in range(count) if get_process(root, "validator", index).pid is None]
-    for index in stopped:
+    stopped_indexes = [index for index in range(count) if get_process(root, "validator", index).pid is None]
+    for index in stopped_indexes:
         say(f"validator-{index} starts")
         start_node(root, settings, system, "validator", index)
-    for index in stopped:
+    for index in stopped_indexes:
         wait_until_serving(root, "validator", index, addresses[index])

@@ -41,7 +41,7 @@ def start_redis(directory: Path, port: int | None = None, password: str | None =
     This uses ``redis-server`` or ``valkey-server`` on the PATH, or else Docker with the image ``redis``.
 
     Args:
-        directory: Holds the server's data. Existing data is loaded.
+        directory: The directory for the server's data. Existing data is loaded.
         port: The server's port; by default a free one.
         password: Letters and digits that clients must give, if any.
 

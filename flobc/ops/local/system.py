@@ -110,7 +110,8 @@ def create_system(
         ledgers: The number of ledgers. It is 0 if the services may run elsewhere, so that this machine may lack the
             data of a task with code.
         names: The founders' names, where the user gave them.
-        slowdowns: They are only checked here, so that a mistake leaves no chain behind. ``start_system`` applies them.
+        slowdowns: The slow trainers, as ``FACTOR@SHARE``. They are only checked here, so that a mistake leaves no
+            chain behind. ``start_system`` applies them.
 
     Raises:
         UsageError: If the settings, an attack or a slowdown cannot be used.
@@ -185,10 +186,10 @@ def start_system(
     Args:
         root: The directory that ``create_system`` wrote.
         ledgers: The number of ledgers; only for the first start.
-        say: Gets the messages about the progress.
+        say: A function that shows the progress to the user.
         trainers_per_process: How many trainers share a process; only for the first start.
-        explorer: Adds or removes the explorer. None changes nothing.
-        traces: Lets services that start from now on write traces. False changes nothing.
+        explorer: Whether the explorer runs. None changes nothing.
+        traces: Whether services that start from now on write traces. False changes nothing.
         keep_updates: Whether Kafka keeps all updates; only for the first start.
         keep_blocks: How many of the newest blocks are kept, or 0 for all; only for the first start.
         rounds: The height at which training ends, or 0 for no end. If it changes, the services that know it
@@ -223,16 +224,7 @@ def start_system(
     redis = ensure_server(get_server(root, "redis"), lambda port: start_redis(root / "redis", port).address, plan.redis)
     plan = dataclasses.replace(plan, kafka=kafka, redis=redis)
 
-    if explorer and not plan.explorer:
-        plan = dataclasses.replace(plan, explorer=f"{HOST}:{find_free_port(HOST)}")
-    if explorer is False and plan.explorer:
-        stop_processes([get_process(root, "explorer", 0)])
-        plan = dataclasses.replace(plan, explorer="")
-    if traces:
-        plan = dataclasses.replace(plan, traces=True)
-    if rounds not in (None, plan.rounds):
-        plan = dataclasses.replace(plan, rounds=rounds)
-        stop_processes([get_process(root, role, index) for role, index in plan.list_nodes() if role != "ledger"])
+    plan = _apply_options(root, plan, explorer=explorer, traces=traces, rounds=rounds)
     save_plan(root, plan)
 
     counts = {"ledger": len(plan.ledgers), "validator": len(plan.validators), "trainer": plan.trainers}
@@ -242,9 +234,32 @@ def start_system(
     return plan
 
 
+def _apply_options(
+    root: Path, plan: SystemPlan, *, explorer: bool | None, traces: bool, rounds: int | None
+) -> SystemPlan:
+    """Return the plan with those options of ``start_system`` that any start may change.
+
+    This also stops the services that the new plan no longer has, or that must restart to get the new ``rounds``.
+    """
+    if explorer and not plan.explorer:
+        plan = dataclasses.replace(plan, explorer=f"{HOST}:{find_free_port(HOST)}")
+    if explorer is False and plan.explorer:
+        stop_processes([get_process(root, "explorer", 0)])
+        plan = dataclasses.replace(plan, explorer="")
+
+    if traces:
+        plan = dataclasses.replace(plan, traces=True)
+
+    if rounds not in (None, plan.rounds):
+        plan = dataclasses.replace(plan, rounds=rounds)
+        stop_processes([get_process(root, role, index) for role, index in plan.list_nodes() if role != "ledger"])
+    return plan
+
+
 def start_nodes(root: Path, settings: ResolvedSettings, plan: SystemPlan, nodes: Sequence[tuple[str, int]]) -> None:
     """Start those of the services, given as role and index, that do not run. Do not wait until they are ready."""
-    ordered = sorted(nodes, key=lambda node: node[0] in LEARNERS)  # last, so that only they get torch
+    # Trainers and validators start last, so that the other services do not inherit their import of torch.
+    ordered = sorted(nodes, key=lambda node: node[0] in LEARNERS)
     start_together([_build_launch(root, settings, plan, *node) for node in ordered], load_genesis(root))
 
 
@@ -258,6 +273,7 @@ def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: s
 
 
 def _build_launch(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> Launch:
+    """Return the program and the variables of one service. Trainers that attack or are slow get another program."""
     require_startable(root)
     program = f"flobc_{role}"
     environment = _build_environment(root, settings, plan, role, index)
@@ -282,10 +298,10 @@ def _build_experiment_variables(
     sites = [site.name for site in load_sites(root)] if settings.attacks or plan.slowdowns else []
     attacks = choose_attackers(map(split_share, settings.attacks), settings.trainers, "trainer", sites)
     slowdowns = choose_slowdowns(plan.slowdowns, settings.trainers, sites)
-    chosen: dict[str, Mapping[int, object]] = {"FLOBC_ATTACKS": attacks, "FLOBC_SLOWDOWNS": slowdowns}
+    choices_by_variable: dict[str, Mapping[int, object]] = {"FLOBC_ATTACKS": attacks, "FLOBC_SLOWDOWNS": slowdowns}
 
     variables = {}
-    for variable, by_trainer in chosen.items():
+    for variable, by_trainer in choices_by_variable.items():
         if entries := [f"{by_trainer[trainer]}@[{trainer}]" for trainer in trainers if trainer in by_trainer]:
             variables[variable] = json.dumps(entries)
     return variables
@@ -334,7 +350,7 @@ def stop_servers(root: Path) -> list[str]:
 def _draw_plan(ledgers: int, settings: ResolvedSettings, trainers_per_process: int) -> SystemPlan:
     """Return a plan in which each server, ledger and validator has its own free port."""
     addresses: list[str] = []
-    while len(addresses) < 2 + ledgers + settings.validators:
+    while len(addresses) < 2 + ledgers + settings.validators:  # the first two are for Kafka and Redis
         address = f"{HOST}:{find_free_port(HOST)}"
         if address not in addresses:
             addresses.append(address)
@@ -355,7 +371,7 @@ def ensure_server(process: DetachedProcess, start: Callable[[int], str], address
 
     Args:
         process: The server's process.
-        start: Starts it on a port, and returns its address. It fails if another program listens there.
+        start: A function that starts the server on a port and returns its address. It fails if the port is taken.
         address: The server's address in the system's plan.
 
     Raises:
@@ -380,7 +396,7 @@ def _build_environment(
     if plan.traces and role != "explorer":
         environment["TRACES_FILE"] = str(root / "traces" / f"{role}-{index}.jsonl")
 
-    # The user who starts a system runs its task and its rules. The variable adds those of later plans.
+    # By starting a system, the user allows its plug-in rules. The user's own variable adds the rules of later plans.
     rules = [rule.source for rule in list_plugin_rules(settings.params)]
     environment["ALLOW_RULES"] = ",".join([*rules, os.environ.get(ALLOW_VARIABLE, "")]).strip(",")
 

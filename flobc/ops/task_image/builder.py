@@ -90,20 +90,20 @@ def build_task_image(recipe: Recipe, say: Say) -> TaskImage:
         write_context(context, recipe.folder, code, files)
 
         _require_docker()
-        trainer = stack.enter_context(_pin_base(recipe.trainer_image))
-        validator = stack.enter_context(_pin_base(recipe.validator_image))
-        recipe = replace(recipe, trainer_image=trainer, validator_image=validator)
+        trainer_image = stack.enter_context(_pin_base(recipe.trainer_image))
+        validator_image = stack.enter_context(_pin_base(recipe.validator_image))
+        recipe = replace(recipe, trainer_image=trainer_image, validator_image=validator_image)
 
         say("Installing the requirements ...")
-        packages = _build(recipe, context, "packages")
+        packages_image = _build(recipe, context, "packages")
         say(f"Trying {task}, and downloading its weights ...")
-        weights_bytes = _download_weights(recipe, context, packages, task)
+        weights_bytes = _download_weights(recipe, context, packages_image, task)
         image = _build(recipe, context, "task")
 
     say("Trying the image without a network, and measuring its memory ...")
     advice = "It worked with a network, so it downloads something other than Hugging Face or torch.hub weights"
-    measured = _run_trial(recipe, image, task, ["--network", "none"], f"{advice}; add that file with --include.")
-    if measured.code != code.compute_digest().hex():
+    measurement = _run_trial(recipe, image, task, ["--network", "none"], f"{advice}; add that file with --include.")
+    if measurement.code != code.compute_digest().hex():
         raise UsageError(f"The code in {recipe.folder} changed during the build; repeat the command.")
 
     reference = f"{repository}:{tag or image.removeprefix('sha256:')[:12]}"
@@ -111,7 +111,7 @@ def build_task_image(recipe: Recipe, say: Say) -> TaskImage:
     if recipe.push:
         say(f"Pushing {reference} ...")
         reference = _push(reference)
-    return TaskImage(reference, task, weights_bytes, measured)
+    return TaskImage(reference, task, weights_bytes, measurement)
 
 
 def _split_name(name: str) -> tuple[str, str | None]:
@@ -154,12 +154,12 @@ def _build(recipe: Recipe, context: Path, target: str) -> str:
     arguments += [name for name in _INDEXES if name in os.environ]  # Docker takes the values from the environment
     id_file = context.parent / "image-id"
     options = ["--target", target, "--iidfile", str(id_file), *(f"--build-arg={each}" for each in arguments)]
-    done = _run_docker("build", *options, str(context))
+    result = _run_docker("build", *options, str(context))
 
-    refusal = _PIP_REFUSAL.search(done.stdout + done.stderr)  # Docker's own last line does not repeat it
-    if done.returncode and refusal:
+    refusal = _PIP_REFUSAL.search(result.stdout + result.stderr)  # Docker's own last line does not repeat it
+    if result.returncode and refusal:
         raise UsageError(f"pip cannot install the task's requirements ({refusal[1].rstrip('.')}); correct them.")
-    _require(done, "The image cannot be built")
+    _require(result, "The image cannot be built")
     return id_file.read_text().strip()
 
 
@@ -171,7 +171,8 @@ def _download_weights(recipe: Recipe, context: Path, image: str, task: str) -> i
     advice = "The image holds only Python files and those of --include, and data only comes from --data-dir."
     _run_trial(recipe, image, task, options, advice)
 
-    # Data sets may be private. Locks and logs differ in each build, so Docker could not reuse the layer.
+    # Remove downloaded data sets, which may be private. Remove locks too: they differ in each build, so Docker could
+    # not reuse the layer.
     for entry in weights.glob("huggingface/*"):
         if entry.is_dir() and entry.name.startswith(("datasets--", ".locks")):
             shutil.rmtree(entry)
@@ -180,27 +181,35 @@ def _download_weights(recipe: Recipe, context: Path, image: str, task: str) -> i
 
 
 def _run_trial(recipe: Recipe, image: str, task: str, options: Sequence[str], advice: str) -> Measurement:
-    """Run ``trial.py`` in a container with these further Docker ``options``. ``advice`` follows its error."""
+    """Run ``trial.py`` in a container that is restricted like a pod, and return what it measured.
+
+    Args:
+        recipe: The recipe, whose data is mounted if it has any.
+        image: The image to run.
+        task: The task's name in the image.
+        options: Further options for ``docker run``.
+        advice: A sentence that is added to the error if the task fails.
+    """
     name = f"flobc-trial-{uuid.uuid4().hex[:12]}"
-    as_in_pod = ["--read-only", "--tmpfs", "/tmp:exec", "--cap-drop", "ALL", "--env", "OMP_NUM_THREADS=1"]
-    user = ["--user", f"{os.getuid()}:{os.getgid()}"]  # this user can read the data and delete the downloads
+    pod_restrictions = ["--read-only", "--tmpfs", "/tmp:exec", "--cap-drop", "ALL", "--env", "OMP_NUM_THREADS=1"]
+    user_option = ["--user", f"{os.getuid()}:{os.getgid()}"]  # this user can read the data and delete the downloads
     program = ["--entrypoint", "python", image, "-m", _TRIAL, task]
-    data = []
+    data_mount = []
     if recipe.data is not None:
-        data = ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
+        data_mount = ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
         program.append(_DATA)
 
     try:
-        done = _run_docker("run", "--name", name, *as_in_pod, *user, *data, *options, *program)
+        result = _run_docker("run", "--name", name, *pod_restrictions, *user_option, *data_mount, *options, *program)
     finally:
         _run_docker("rm", "--force", name)  # also after Ctrl-C, which ends only Docker's client
 
-    if done.returncode == _KILLED:
+    if result.returncode == _KILLED:
         raise UsageError(f"The task {task} was killed, probably for lack of memory; give Docker more.")
-    if done.returncode and f"'{_TRIAL}'" in done.stderr:
+    if result.returncode and f"'{_TRIAL}'" in result.stderr:  # Python cannot find the trial's module in the image
         raise UsageError("The trainer's image has another FLoBC version than this command; use the same version.")
-    _require(done, f"The task {task} fails in its image", advice)
-    return Measurement(**json.loads(done.stdout.splitlines()[-1]))
+    _require(result, f"The task {task} fails in its image", advice)
+    return Measurement(**json.loads(result.stdout.splitlines()[-1]))
 
 
 def _push(reference: str) -> str:

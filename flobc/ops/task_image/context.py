@@ -69,14 +69,16 @@ def list_requirements(code: Code) -> list[str]:
         else:
             lines.append(line)
 
-    own = _read_own_requirements()
+    flobc_requirements = _read_own_requirements()
     for extra in extras:
-        if extra not in own:
-            raise UsageError(f"FLoBC has no extra {extra!r}{suggest(extra, own)} Correct the task's requirements.")
+        if extra not in flobc_requirements:
+            raise UsageError(
+                f"FLoBC has no extra {extra!r}{suggest(extra, flobc_requirements)} Correct the task's requirements."
+            )
 
     if any("--hash" in line for line in lines):  # pip then refuses lines without a hash
         return lines
-    return list(dict.fromkeys([*lines, *_expand(extras, own)]))
+    return list(dict.fromkeys([*lines, *_expand(extras, flobc_requirements)]))
 
 
 def _read_own_requirements() -> dict[str, list[str]]:
@@ -90,12 +92,12 @@ def _read_own_requirements() -> dict[str, list[str]]:
     return by_extra
 
 
-def _expand(extras: Sequence[str], own: Mapping[str, Sequence[str]]) -> Iterator[str]:
+def _expand(extras: Sequence[str], flobc_requirements: Mapping[str, Sequence[str]]) -> Iterator[str]:
     """Yield the requirements of extras, with those of the extras that they include."""
     for extra in extras:
-        for line in own[extra]:
+        for line in flobc_requirements[extra]:
             if match := _OWN_REQUIREMENT.match(line):
-                yield from _expand(match["extras"].split(","), own)
+                yield from _expand(match["extras"].split(","), flobc_requirements)
             else:
                 yield line
 
@@ -116,15 +118,15 @@ def list_files(folder: Path, code: Code, patterns: Sequence[str], data: Path | N
     for pattern in patterns:
         is_inside = bool(Path(pattern).parts) and not Path(pattern).is_absolute() and ".." not in Path(pattern).parts
         matches = list(folder.glob(pattern)) if is_inside else []
-        found = [file for match in matches for file in (match, *match.rglob("*")) if file.is_file()]
-        if not found:
+        matching_files = [file for match in matches for file in (match, *match.rglob("*")) if file.is_file()]
+        if not matching_files:
             raise UsageError(f"--include {pattern} matches no file in {folder}; give a pattern relative to it.")
-        if data is not None and any(file.resolve().is_relative_to(data.resolve()) for file in found):
+        if data is not None and any(file.resolve().is_relative_to(data.resolve()) for file in matching_files):
             raise UsageError(
                 f"--include {pattern} matches data in {data}, which every party could read in the image; use a "
                 "narrower pattern."
             )
-        files.update(found)
+        files.update(matching_files)
     return sorted({Path(os.path.relpath(file, folder)) for file in files})
 
 
@@ -157,11 +159,14 @@ def write_context(context: Path, folder: Path, code: Code, files: Sequence[Path]
         (context / "task" / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(folder / file, context / "task" / file)
 
-    # The digest of a task or a rule covers the requirements beside it. One file stands for all that it includes.
+    # The digest of a task or a rule covers the requirements in its folder, so each folder with code gets them too.
+    # They are written as one file, which also has the lines of the files that the original includes.
     code_files = [file for file in files if file.suffix == ".py" or file.name == PROJECT]
-    for inner in {parent for file in code_files for parent in file.parents}:
-        if lines := read_requirements(folder / inner):
-            (context / "task" / inner / "requirements.txt").write_text("".join(f"{line}\n" for line in lines), "utf-8")
+    for subfolder in {parent for file in code_files for parent in file.parents}:
+        if lines := read_requirements(folder / subfolder):
+            (context / "task" / subfolder / "requirements.txt").write_text(
+                "".join(f"{line}\n" for line in lines), "utf-8"
+            )
 
     make_readable(context)
 

@@ -71,14 +71,14 @@ def measure_task(name: str, data: Path | None) -> Measurement:
     services_bytes = get_max_memory()
 
     settings, task = resolve({"task": name, "data_dir": data}, purpose="system")
-    genesis, first = build_genesis(settings, task, (), ())
+    genesis, first_model = build_genesis(settings, task, (), ())
     genesis_bytes = _measure_peak(task)
 
-    everything = ShardAssignment(0, 1, "iid", settings.seed, data)
-    task.evaluate(first, load_validation_shard(task, everything, 1))
-    (shard,) = load_training_shards(task, everything, 1)
+    single_shard = ShardAssignment(0, 1, "iid", settings.seed, data)
+    task.evaluate(first_model, load_validation_shard(task, single_shard, 1))
+    (shard,) = load_training_shards(task, single_shard, 1)
     start_s = time.monotonic()
-    task.train(first, shard, task.default_settings, settings.seed)
+    task.train(first_model, shard, task.default_settings, settings.seed)
 
     return Measurement(
         code=genesis.code.hex(),

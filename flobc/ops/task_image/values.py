@@ -38,13 +38,13 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
         measured: What the task needed in its trial.
         trainers: The largest number of trainers, whose updates a validator must hold.
     """
-    model_bytes = 4 * measured.parameters
+    model_bytes = 4 * measured.parameters  # a parameter is a float32
     params = replace(ChainParams(), codec=measured.codec)
     params = choose_codec(params, measured.parameters, is_sgd=False)  # assume the larger updates
     update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
     steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
 
-    tmp = _show(max(2 * measured.tmp_bytes, GIB))
+    tmp_size = _show(max(2 * measured.tmp_bytes, GIB))
     # The genesis Job's /tmp is memory, and holds the first model.
     genesis_tmp_bytes = max(2 * (measured.tmp_bytes + model_bytes), 256 * MIB)
 
@@ -60,12 +60,12 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
         "genesis": {"resources": _build_resources(genesis_bytes), "tmpSize": _show(genesis_tmp_bytes)},
         "trainers": {
             "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + 10 * model_bytes),
-            "tmpSize": tmp,
+            "tmpSize": tmp_size,
             "storage": _show(max(6 * model_bytes + 4 * update_bytes, GIB)),
         },
         "validators": {
             "resources": _build_resources(validator_bytes + _RUNNING_BYTES),
-            "tmpSize": tmp,
+            "tmpSize": tmp_size,
             "storage": _show(max(2 * (11 * model_bytes + 3 * trainers * update_bytes), 2 * GIB)),
         },
         "ledgers": {"resources": _build_resources(320 * MIB + 3 * model_bytes)},
