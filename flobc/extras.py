@@ -78,8 +78,8 @@ def explaining_missing_extras() -> Iterator[None]:
 
 
 @contextmanager
-def exiting_without(program: str, *extras: str) -> Iterator[None]:
-    """Context manager for the imports of a program that needs these extras: without them, exit with status 2."""
+def exiting_without_extras(program: str, *extras: str) -> Iterator[None]:
+    """Exit with status 2 unless these pip extras of flobc are installed. A program imports its code in the block."""
     try:
         require_extras(*extras)
     except MissingExtraError as error:

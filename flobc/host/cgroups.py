@@ -53,6 +53,6 @@ def _list_groups(controller: str, root: Path) -> Iterator[tuple[int, Path]]:
         if version == 1 and controller not in controllers.split(","):
             continue
 
-        own = Path(name.lstrip("/"))
-        for group in (own, *own.parents):  # a container may see its own group as the root
+        own_group = Path(name.lstrip("/"))
+        for group in (own_group, *own_group.parents):  # a container may see its own group as the root
             yield version, root / "sys/fs/cgroup" / controllers / group

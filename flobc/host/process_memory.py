@@ -68,6 +68,10 @@ def keep_freed_memory() -> bool:
     return all(mallopt(option, value) for option, value in options.items())
 
 
+FLOAT32_BYTES = 4
+"""The size of one of a model's numbers in memory."""
+
+
 def keep_freed_models(model_bytes: int) -> None:
     """Also reuse arrays of a model's size, if that is above glibc's limit of 32 MiB. Needs ``keep_freed_memory``.
 
@@ -106,7 +110,7 @@ def reduced_garbage_collection() -> Iterator[None]:
     visits all live objects. It would find little: messages and states are immutable, so they hardly ever form cycles,
     and reference counting frees them. If the process has already frozen its long-lived objects, they stay frozen.
     """
-    thresholds = gc.get_threshold()
+    previous_thresholds = gc.get_threshold()
     must_freeze = gc.get_freeze_count() == 0
     if must_freeze:
         gc.collect()  # existing garbage must not be frozen
@@ -116,7 +120,7 @@ def reduced_garbage_collection() -> Iterator[None]:
     try:
         yield
     finally:
-        gc.set_threshold(*thresholds)
+        gc.set_threshold(*previous_thresholds)
         if must_freeze:
             gc.unfreeze()
 

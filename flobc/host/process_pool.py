@@ -102,24 +102,25 @@ class ProcessPool(ProcessPoolExecutor):
         """End the workers at once. Their jobs are lost."""
         self.shutdown(wait=False, cancel_futures=True)
 
-        started = [process for process in self._recording_context.processes if process.pid is not None]
-        for process in started:
+        started_processes = [process for process in self._recording_context.processes if process.pid is not None]
+        for process in started_processes:
             process.kill()
-        for process in started:
+        for process in started_processes:
             process.join(_EXIT_TIMEOUT_S)
 
     @contextmanager
     def _explaining_death(self) -> Iterator[None]:
+        """Turn ``BrokenProcessPool`` into ``WorkerDied``, with the exit code of the worker that ended first."""
         try:
             yield
         except BrokenProcessPool as error:
             self.shutdown()  # waits until the exit codes are known
 
             # The executor ends the other workers with SIGTERM, so any other code shows the cause.
-            terminated = -signal.SIGTERM.value
-            codes = [process.exitcode for process in self._recording_context.processes]
-            causes = [code for code in codes if code is not None and code != terminated]
-            code = min(causes, default=terminated)
+            sigterm_code = -signal.SIGTERM.value
+            exit_codes = [process.exitcode for process in self._recording_context.processes]
+            other_codes = [code for code in exit_codes if code is not None and code != sigterm_code]
+            code = min(other_codes, default=sigterm_code)
 
             advice = "the machine may have too little memory, so use fewer workers" if code < 0 else "see its output"
             raise WorkerDied(f"A worker process ended with exit code {code}; {advice}.") from error
@@ -188,20 +189,22 @@ def start_process(function: Callable[..., object], *arguments: object) -> Proces
 
 @contextmanager
 def _using_safe_path() -> Iterator[None]:
-    """New interpreters do not search the working directory, which may be a received one (CHAIN-43).
+    """Keep the interpreters that start in this block from importing modules from the working directory.
 
-    A worker gets this process's ``sys.path`` only after its first imports.
+    That directory may have come from someone else (CHAIN-43). A worker gets this process's ``sys.path`` only after its
+    first imports. If the user has not set the variable, its value is this module's name, by which
+    ``_forget_safe_path`` recognises it.
     """
-    setting = os.environ.get(_SAFE_PATH)
+    previous_value = os.environ.get(_SAFE_PATH)
     # Not through ``os.environ``: a thread that copies it gets a KeyError if a variable disappears meanwhile.
-    os.putenv(_SAFE_PATH, setting or __name__)
+    os.putenv(_SAFE_PATH, previous_value or __name__)
     try:
         yield
     finally:
-        if setting is None:
+        if previous_value is None:
             os.unsetenv(_SAFE_PATH)
         else:
-            os.putenv(_SAFE_PATH, setting)
+            os.putenv(_SAFE_PATH, previous_value)
 
 
 def _forget_safe_path() -> None:
@@ -219,27 +222,27 @@ def _start_tracker() -> None:
 def _starting_worker() -> Iterator[None]:
     """Start a process that gets no Ctrl-C and does not run the script of this process."""
     with _starting, _using_safe_path():
-        script = sys.modules["__main__"]
+        main_module = sys.modules["__main__"]
         # multiprocessing has no option for this: it lets each new process run the file of the module ``__main__``.
         stand_in = ModuleType("__main__")
-        vars(stand_in).update(vars(script), __spec__=None, __file__=None)
+        vars(stand_in).update(vars(main_module), __spec__=None, __file__=None)
         sys.modules["__main__"] = stand_in
 
-        # The new process inherits the mask. Otherwise Ctrl-C during its imports would print a traceback.
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        # The new process inherits the blocked signal. Otherwise Ctrl-C during its imports would print a traceback.
+        previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
 
         # multiprocessing forbids children of a daemonic process, such as a Dask worker, because they could outlive it.
         # Ours end with their parent.
         process = multiprocessing.current_process()
-        is_daemonic = process.daemon
+        was_daemonic = process.daemon
         process.daemon = False
 
         try:
             yield
         finally:
-            process.daemon = is_daemonic
-            sys.modules["__main__"] = script
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            process.daemon = was_daemonic
+            sys.modules["__main__"] = main_module
+            signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
 class _SpawnedProcess(SpawnProcess):
@@ -297,6 +300,7 @@ def _run_alone(function: Callable[..., object], arguments: tuple[Any, ...]) -> N
 
 
 def _initialize_worker(initializer: Callable[..., object] | None, arguments: tuple[Any, ...]) -> None:
+    """Set up a new worker: ignore Ctrl-C, end with the parent, print to stderr, and call the pool's initializer."""
     global _initializer_error  # noqa: PLW0603 - the state of this worker
     _ignore_interrupts()
     _forget_safe_path()
@@ -306,13 +310,13 @@ def _initialize_worker(initializer: Callable[..., object] | None, arguments: tup
     # be pickled, and import torch for each pass.
     multiprocessing.set_start_method(None, force=True)
 
-    os.dup2(2, 1)
+    os.dup2(2, 1)  # the descriptor of stdout now leads to stderr, also for C libraries
     sys.stdout = sys.stderr  # unlike stdout it is flushed at each line, so a killed worker loses no output
 
     try:
         if initializer is not None:
             initializer(*arguments)
-    except Exception as error:  # it would break the pool without a message
+    except Exception as error:  # raising it here would break the pool without a message
         _initializer_error = error
 
 
@@ -324,6 +328,7 @@ def _exit_with_parent() -> None:
 
 
 def _run_job(function: Callable[..., T], arguments: tuple[Any, ...], options: dict[str, Any]) -> T:
+    """In a worker: run a job, and make sure that the parent can unpickle any exception from it."""
     try:
         if _initializer_error is not None:
             raise _initializer_error

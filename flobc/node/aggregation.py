@@ -199,11 +199,12 @@ class UpdateEngine:
                     products += np.column_stack([entries.multiply(direction) for direction in directions])
                     continue
 
-                parts = [direction[start:stop] for direction in directions]
-                for first in positions[::block_size]:
-                    block = slice(first, first + block_size)
-                    rows = recall_rows(index, first, partial(source.read, index, positions[block]))
-                    products[block] += [[row[: len(part)].dot(part) for part in parts] for row in rows]
+                # A dense chunk is decoded for a few updates at a time, so that they stay in the processor's cache.
+                direction_parts = [direction[start:stop] for direction in directions]
+                for block_start in positions[::block_size]:
+                    block = slice(block_start, block_start + block_size)
+                    rows = recall_rows(index, block_start, partial(source.read, index, positions[block]))
+                    products[block] += [[row[: len(part)].dot(part) for part in direction_parts] for row in rows]
         return products
 
     def aggregate(
@@ -237,9 +238,10 @@ class UpdateEngine:
             plugin = PluginAggregator(PluginRound(params, body, parent_header, parent, sources.load))
             rule = replace(rule, plugin=plugin)
 
-        plain = self._combine(rule, inputs, parent, sources)
-        target = plain.model
+        plain_aggregate = self._combine(rule, inputs, parent, sources)
+        target = plain_aggregate.model
 
+        # The server optimiser changes ``target`` in place.
         # No variable holds an old moment or residual, so that each is freed before the next one is loaded.
         moments = Moments()
         if state is not None:
@@ -253,6 +255,7 @@ class UpdateEngine:
         vectors: dict[bytes, Vector] = {}
 
         def add(vector: Vector) -> bytes:
+            """Collect a vector of the result in ``vectors``, and return its digest."""
             digest = self.compute_digest(vector)
             vectors[digest] = vector
             return digest
@@ -265,9 +268,9 @@ class UpdateEngine:
         result = RoundResult(
             model=model_digest,
             optimizer=OptimizerState(moments.steps, moment_digests, residual_digest),
-            rule=plain.shares.rule_used,
-            shares=plain.shares.values,
-            treatments=tuple(Treatment[name.upper()] for name in plain.shares.treatments),
+            rule=plain_aggregate.shares.rule_used,
+            shares=plain_aggregate.shares.values,
+            treatments=tuple(Treatment[name.upper()] for name in plain_aggregate.shares.treatments),
             model_step=compute_step_digest(step),
             rule_state=page_digests,
         )
@@ -309,31 +312,38 @@ class UpdateEngine:
 
     @contextmanager
     def _reading(self, headers: Sequence[UpdateHeader], read: ReadUpdate) -> Iterator[EncodedSource]:
-        """Yield accepted updates, and afterwards check their norms."""
-        are_norms_true = False
+        """Yield a source that decodes accepted updates, and afterwards check that each has the norm in its header.
+
+        Raises:
+            LocalProtocolError: If a payload is faulty or has another norm, although a quorum has accepted it.
+        """
+        do_norms_match = False
         with _requiring_no_fault():
             source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding)
             with suppress(ValueError):  # a false norm can make a rule's integers overflow
                 yield source
-                are_norms_true = all(source.compute_norm(at) == header.norm for at, header in enumerate(headers))
+                do_norms_match = all(
+                    source.compute_norm(position) == header.norm for position, header in enumerate(headers)
+                )
 
-        if not are_norms_true:
+        if not do_norms_match:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
 
     def _apply_rule(
         self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate
     ) -> RuleResult:
-        with self._reading([item.header for item in inputs], read) as source:
+        """Decode the updates, and return the model that the aggregation rule makes from them and ``parent``."""
+        with self._reading([weighted.header for weighted in inputs], read) as source:
             return apply_rule(
                 rule,
                 parent,
                 source,
-                weights=[item.weight for item in inputs],
-                discounts=[item.discount for item in inputs],
+                weights=[weighted.weight for weighted in inputs],
+                discounts=[weighted.discount for weighted in inputs],
                 layout=self.layout,
-                keys=[item.update for item in inputs],
-                norms=[item.header.norm for item in inputs],
-                clips=[item.clip for item in inputs],
+                keys=[weighted.update for weighted in inputs],
+                norms=[weighted.header.norm for weighted in inputs],
+                clips=[weighted.clip for weighted in inputs],
             )
 
     def compute_digest(self, model: Vector) -> bytes:
@@ -351,6 +361,7 @@ def _requiring_no_fault() -> Iterator[None]:
 
 
 def _mix(rule: RuleSpec, inputs: Sequence[WeightedUpdate]) -> Mixture:
+    """Return the factors with which the rule mixes the updates. Their headers are enough for that."""
     _, headers, weights, discounts, clips = zip(*inputs, strict=True)
     return mix_by_norms(rule, weights, discounts, [header.norm for header in headers], clips)
 

@@ -71,8 +71,8 @@ class BatchedTraining:
     def start(self) -> None:
         """Submit everything added since the last call. Trainings with the same model and settings form one job."""
         batches: dict[tuple[bytes, TrainSettings], list[_Waiting]] = {}
-        for item in self._waiting:
-            batches.setdefault((item.training.model, item.training.settings), []).append(item)
+        for waiting in self._waiting:
+            batches.setdefault((waiting.training.model, waiting.training.settings), []).append(waiting)
         self._waiting = []
 
         for batch in batches.values():

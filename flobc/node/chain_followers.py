@@ -185,7 +185,9 @@ class SharedLog(LogFollower):
         self._remembers = remembers
         self._steps: dict[tuple[int, int], Step] = {}
         self._keys: deque[tuple[int, int]] = deque()
-        self._repeated: deque[bytes] = deque()  # the log's records after its last block, which a resumed run repeats
+        self._records_to_repeat: deque[bytes] = (
+            deque()
+        )  # the log's records after its last block, which a resumed run repeats
 
     def publish(self, record: bytes) -> bool:
         """Append a record and return whether the state changed.
@@ -196,25 +198,25 @@ class SharedLog(LogFollower):
 
     def append(self, record: bytes) -> bool:
         """Append a record, even if an equal one was rejected before. Return whether the state changed."""
-        before = self.state
-        if self._repeated and record != self._repeated[0]:
+        state_before = self.state
+        if self._records_to_repeat and record != self._records_to_repeat[0]:
             # A resumed run differs from the first one here, so the rest of the log takes effect first.
-            self._repeated.clear()
+            self._records_to_repeat.clear()
             self.catch_up()
-            if self.state is not before:
+            if self.state is not state_before:
                 return True
 
-        if self._repeated:  # the log has this record already
-            self._repeated.popleft()
+        if self._records_to_repeat:  # the log has this record already
+            self._records_to_repeat.popleft()
         else:
             if self._remembers:
                 record = bytes(memoryview(record))  # a copy, because ``recall`` identifies records by ``id()``
             self._log.append(record)
 
         self._take_next(record)
-        if self.state is before:
+        if self.state is state_before:
             self._refused.add(record)
-        return self.state is not before
+        return self.state is not state_before
 
     def catch_up(self) -> None:
         """Apply all records of the log that were not applied yet."""
@@ -227,16 +229,16 @@ class SharedLog(LogFollower):
         The log already contains records of the open round. If the resumed run publishes equal records, they are not
         written again. Before it publishes a different record, the rest of the log is applied.
         """
-        last = self.state
+        state_at_last_block = self.state
         for record in self._log.read(self.offset):
             self._take_next(record)
-            self._repeated.append(record)
-            if self.state.height > last.height:
-                last = self.state
-                self._repeated.clear()
+            self._records_to_repeat.append(record)
+            if self.state.height > state_at_last_block.height:
+                state_at_last_block = self.state
+                self._records_to_repeat.clear()
 
-        self.state = last
-        self.offset -= len(self._repeated)
+        self.state = state_at_last_block
+        self.offset -= len(self._records_to_repeat)
 
     def recall(self, state: ChainState, record: bytes) -> Step:
         """Apply a record to ``state`` and return the step, like ``take_record``.
@@ -251,14 +253,15 @@ class SharedLog(LogFollower):
             del self._steps[self._keys.popleft()]
 
     def _take_next(self, record: bytes) -> None:
+        """Apply the record at ``self.offset``, keep its result for ``recall`` if wanted, and call ``on_append``."""
         offset = self.offset
-        before = self.state
+        state_before = self.state
         self.offset += 1
         self.size_bytes += len(record)
 
         step = self._take(record)
         if self._remembers:
-            key = (id(before), id(record))
+            key = (id(state_before), id(record))
             self._steps[key] = step
             self._keys.append(key)
 
@@ -344,7 +347,7 @@ class LiveFollower(LogFollower):
 
     def expect(self, ends: Mapping[int, int]) -> None:
         """Set the log's end offset at the start of this process. ``ends`` maps each partition to its end offset."""
-        self._end_offset = ends.get(0, 0)
+        self._end_offset = ends.get(0, 0)  # the log has only partition 0
 
     def is_waiting(self, kind: type[Record], trainer: bytes = b"") -> bool:
         """Return whether this node published such a record and has not read it back from the log yet."""
@@ -376,7 +379,11 @@ class LiveFollower(LogFollower):
         self.offset = offset
 
     def take(self, entries: Iterable[Entry]) -> None:
-        """Apply records in the order of the log."""
+        """Apply records in the order of the log.
+
+        A record that this node has published is no longer awaited once it is read back. If the chain rejects it, the
+        node's subscribers are told, so that they derive their duties again.
+        """
         for entry in entries:
             self.offset = entry.offset + 1  # set first, because a listener may store it as the offset to resume from
             num_sent = len(self._sent)
@@ -396,9 +403,11 @@ class LiveFollower(LogFollower):
             listener()
 
     def _on_answer(self, subject: _Subject, sent: _Sent, future: Future[None]) -> None:
-        """Handle the broker's answer, on the client's thread.
+        """Handle the broker's answer to an appended record. This runs on the Kafka client's thread.
 
-        A record whose append failed may still be in the log. Sending it again is harmless, because a copy is rejected.
+        An error that no retry can fix goes to ``on_failure``. In every case, a timer starts, after which the record
+        counts as lost unless it has been read back. A record whose append failed may still be in the log. Sending it
+        again is harmless, because the chain rejects a copy.
         """
         error = future.exception()
         if isinstance(error, FlobcError) and not isinstance(error, TransientError):
@@ -409,6 +418,7 @@ class LiveFollower(LogFollower):
         self._scheduler.post(lambda: self._scheduler.call_later(delay_ms, lambda: self._forget(subject, sent)))
 
     def _forget(self, subject: _Subject, sent: _Sent) -> None:
+        """Stop waiting for a record that was not read back in time, so that the node publishes it again."""
         if self._sent.get(subject) is sent:
             del self._sent[subject]
             self._notify_lost()

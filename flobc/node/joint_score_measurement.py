@@ -57,11 +57,11 @@ class References:
     def __init__(self, engine: LearningEngine, shard: Examples, evaluated: Examples) -> None:
         self._engine = engine
         self._shard = shard
-        self._evaluated = evaluated
-        self._budget = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
+        self._evaluation_examples = evaluated
+        self._sample_size = None if has_capability(engine.task, PartitionedTask) else get_sample_size(engine.genesis)
 
         self._needs_all_steps = False
-        self._known: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._directions: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
         self._constant_loss: float | None = None
 
     def get_direction(self, digest: bytes, model: Vector, height: int, training: str) -> Vector:
@@ -78,7 +78,7 @@ class References:
         """
         key = digest + height.to_bytes(8)
         train = partial(self._train, model, height, training, derive_seed(0, "reference", key.hex()))
-        return self._known.get(key + training.encode(), lambda: self._engine.hold(train()))
+        return self._directions.get(key + training.encode(), lambda: self._engine.hold(train()))
 
     def get_constant_loss(self, parent: Vector, parent_loss: float) -> float:
         """Return the loss of a constant answer. It is measured once (JOINT-3).
@@ -89,11 +89,11 @@ class References:
         if self._constant_loss is not None:
             return self._constant_loss
 
-        constant = parent.copy()
-        constant[: self._engine.coding.layout.trained] = 0
+        constant_model = parent.copy()
+        constant_model[: self._engine.coding.layout.trained] = 0
         try:
             with np.errstate(all="ignore"):  # a task may divide by a norm
-                loss = evaluate_many(self._engine.task, [constant], self._evaluated)[0].loss
+                loss = evaluate_many(self._engine.task, [constant_model], self._evaluation_examples)[0].loss
         except (TransientError, WorkerDied):
             raise
         except Exception:  # a user's task may raise anything for such a model
@@ -110,7 +110,10 @@ class References:
         return loss
 
     def _train(self, model: Vector, height: int, training: str, seed: int) -> Vector:
-        """Return the direction of ``get_direction``, without its cache."""
+        """Train ``model`` briefly on the validator's examples, and return the direction of ``get_direction``.
+
+        If the task's training fails, this returns zeros, which give every update the score 0.
+        """
         task = self._engine.task
 
         # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
@@ -123,9 +126,9 @@ class References:
             settings = replace(settings, steps=count_reference_steps(settings.steps, settings.validation_examples))
 
         try:
-            if self._budget is None:
+            if self._sample_size is None:
                 return self._train_on_shard(model, settings, whole_round, seed)
-            sample = sample_evenly(self._shard, min(self._budget, REFERENCE_EXAMPLES), seed)
+            sample = sample_evenly(self._shard, min(self._sample_size, REFERENCE_EXAMPLES), seed)
             return self._train_once(model, sample, settings, seed)
         except (TransientError, WorkerDied):
             raise
@@ -134,7 +137,11 @@ class References:
             return np.zeros(self._engine.coding.layout.trained, np.float32)
 
     def _train_on_shard(self, model: Vector, settings: TrainSettings, whole_round: TrainSettings, seed: int) -> Vector:
-        """Return the direction from one training, or from two with Adam. ``settings`` may have fewer steps."""
+        """Return the direction from one training on the shard, or from two if the optimiser is Adam.
+
+        ``settings`` may have fewer steps than a trainer's round. If those steps do not move the model, the training is
+        repeated with the settings of the ``whole_round``.
+        """
         direction = self._compute_direction(model, self._shard, settings, seed)
         if settings != whole_round and not direction.any():  # a script's warm-up may begin at the rate 0
             return self._compute_direction(model, self._shard, whole_round, seed)
@@ -161,7 +168,8 @@ class References:
     def _run_own_loop(self, model: Vector, sample: Examples, settings: TrainSettings, seed: int) -> Vector:
         """Return the direction from the task's own loop: after one pass, or after all steps if that moves nothing."""
         if not self._needs_all_steps:
-            # The errors of a loop that has taken no step, and of a schedule that has no room.
+            # One pass may be too short for the user's loop. These errors arise if the loop then takes no step, or if
+            # its schedule of learning rates needs more steps.
             with suppress(UsageError, ArithmeticError, ValueError):
                 direction = self._compute_direction(model, sample, _limit_to_epoch(settings, len(sample)), seed)
                 if direction.any():
@@ -229,41 +237,47 @@ def assess(
     """
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
-    built = engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
+    aggregated = engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
 
     parent_evaluation, _ = evaluate(duty.parent.model, parent)
-    # Not last, because a Flower server may store the last model that it evaluates.
+    # The round's model is evaluated after the constant one, because a Flower server may store the last model that it
+    # evaluates.
     constant_loss = references.get_constant_loss(parent, parent_evaluation.loss)
-    evaluation, metric = evaluate(built.result.model, built.model)
+    evaluation, metric = evaluate(aggregated.result.model, aggregated.model)
 
     scores: tuple[int, ...] = ()
     novelties: tuple[int, ...] = ()
     if scoring.body.scored:
-        directions = find_directions(engine, duty, references, built)
+        directions = find_directions(engine, duty, references, aggregated)
         scores, novelties = _score_updates(engine, duty, directions, cosines)
 
     return Measurement(
-        encode_loss(parent_evaluation.loss),
-        encode_loss(evaluation.loss),
-        scores,
-        novelties,
-        encode_loss(constant_loss),
-        encode_metric(metric),
+        parent=encode_loss(parent_evaluation.loss),
+        model=encode_loss(evaluation.loss),
+        scores=scores,
+        novelties=novelties,
+        constant=encode_loss(constant_loss),
+        metric=encode_metric(metric),
     )
 
 
 def find_directions(engine: LearningEngine, duty: Assess, references: References, built: Aggregated) -> list[Vector]:
-    """Return the reference of a pass whose model is ``built``, and the chain's last step if there is one."""
+    """Return the directions with which the updates of a pass are compared.
+
+    The first is the reference: the sum of the directions in which the validator's own training moves the parent model
+    and the round's model (``built``). The second is the chain's last step, if there is one.
+    """
     scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
 
-    # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
-    # they can reverse the first step of a network, and training then continues in their direction.
-    before = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
-    after = references.get_direction(built.result.model, built.model, scoring.height, duty.training)
-    reference = before + after
-    release(before)
-    release(after)
+    # Both directions are needed. Training from the parent alone cannot show that an update overshoots. Training from
+    # the round's model alone would let attackers choose where it starts: they can reverse the first step of a network,
+    # and training then continues in their direction.
+    direction_at_parent = references.get_direction(duty.parent.model, parent, duty.parent.height, duty.training)
+    direction_at_new_model = references.get_direction(built.result.model, built.model, scoring.height, duty.training)
+    reference = direction_at_parent + direction_at_new_model
+    release(direction_at_parent)
+    release(direction_at_new_model)
 
     last_step = _get_last_step(engine, duty)
     return [reference] if last_step is None else [reference, last_step]
@@ -272,7 +286,12 @@ def find_directions(engine: LearningEngine, duty: Assess, references: References
 def _score_updates(
     engine: LearningEngine, duty: Assess, directions: list[Vector], cosines: Float64s | None
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the scores and the novelties of a pass, in 1e-6."""
+    """Return the score and the novelty of each update of a pass, in 1e-6.
+
+    For an update u, the reference r and the chain's last step s, the score is cos(u, r), and the novelty is
+    cos(u, r) - cos(r, s) * cos(u, s). Without a last step, the novelty is the score. ``cosines`` has one row for each
+    update and one column for each direction; if it is None, it is computed here.
+    """
     with np.errstate(all="ignore"):
         if cosines is None:
             cosines = engine.compute_cosines(duty.scoring.scored_headers, directions)
@@ -308,8 +327,8 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
     if has_capability(task, PartitionedTask):  # each example stands for a whole partition
         parts = [shard[index : index + 1] for index in range(len(shard))]
     elif len(shard) > REFERENCE_EXAMPLES:
-        drawn = np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False)
-        parts = [shard[np.sort(drawn)]]
+        drawn_indices = np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False)
+        parts = [shard[np.sort(drawn_indices)]]
     else:
         parts = [shard]
 

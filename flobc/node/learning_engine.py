@@ -128,6 +128,7 @@ class ByteBoundedMemo(Generic[V]):
         self.drop(lambda _: True)
 
     def _hold(self, key: bytes, value: V) -> None:
+        """Count a finished result's size, and evict the least recently used results while the limit is exceeded."""
         size = self._measure(value)
         self._held_bytes += size
         self._sizes[key] = size
@@ -169,7 +170,7 @@ def encode_metric(value: float) -> int:
     scaled = value * SCORE_ONE
     if not abs(scaled) < LOSS_LIMIT:
         return NO_METRIC
-    return 0 if round(scaled) == NO_METRIC else round(scaled)
+    return 0 if round(scaled) == NO_METRIC else round(scaled)  # a real value must not look like a missing one
 
 
 class _Readable(NamedTuple):
@@ -338,9 +339,9 @@ class LearningEngine:
         trained = self.coding.layout.trained
 
         def compute() -> Vector:
-            newer = self.get_model(after)
+            newer_model = self.get_model(after)
             with np.errstate(over="ignore"):
-                return newer[:trained] - self._load_model(before)[:trained]
+                return newer_model[:trained] - self._load_model(before)[:trained]
 
         return self._last_step.get(before + after, compute)
 
@@ -358,23 +359,24 @@ class LearningEngine:
             NotFoundError: If a payload is not stored.
             LocalProtocolError: If a payload is faulty.
         """
-        # Only one set of updates stays decoded. All keys of its entries and rows begin with its digest.
-        updates = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
-        self._entries.drop(lambda key: not key.startswith(updates))
-        self._rows.drop(lambda key: not key.startswith(updates))
+        # The caches hold the decoded chunks of only one set of updates: sparse chunks as entries, and dense ones as
+        # rows. Every key begins with the digest of the set, so the chunks of other sets can be evicted.
+        set_digest = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
+        self._entries.drop(lambda key: not key.startswith(set_digest))
+        self._rows.drop(lambda key: not key.startswith(set_digest))
 
         def recall_entries(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
-            return self._entries.get(updates + index.to_bytes(8), decode)
+            return self._entries.get(set_digest + index.to_bytes(8), decode)
 
         def recall_rows(index: int, first: int, decode: Callable[[], Sequence[Vector]]) -> Sequence[Vector]:
             if len(headers) > self._max_decoded:
                 return decode()
-            return self._rows.get(updates + index.to_bytes(8) + first.to_bytes(8), decode)
+            return self._rows.get(set_digest + index.to_bytes(8) + first.to_bytes(8), decode)
 
         products = self._updates.multiply(headers, self._read_update, directions, recall_entries, recall_rows)
-        norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
-        lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
-        return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
+        update_norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
+        norm_products = np.outer(update_norms, [np.linalg.norm(direction) for direction in directions])
+        return np.divide(products, norm_products, out=np.zeros_like(products), where=norm_products > 0)
 
     def score_by_plugin(self, params: ChainParams, body: Body, parent: Header, **own: object) -> tuple[int, ...]:
         """Return the score in 1e-6 that the chain's plug-in gives each scored update of a round (JOINT-11).
@@ -434,6 +436,7 @@ class LearningEngine:
         return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
 
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Do the work of ``aggregate``, without its cache: build the round's model, store it, and refill the caches."""
         # Scoring is over, so what it has cached is freed first.
         self._last_step.clear()
         self._entries.clear()
@@ -454,7 +457,7 @@ class LearningEngine:
             self._models.put(digest, vector)
             release(vector)
 
-        # The next round starts from these.
+        # Cache the model and the optimiser's state, because the next round starts from them.
         self._certified.put(result.model, aggregated.model)
         self._optimizer_state.clear()
         for digest in result.optimizer.vectors:
@@ -462,7 +465,10 @@ class LearningEngine:
         return result
 
     def list_summands(self, params: ChainParams, body: Body, parent: Header, *, restart: bool) -> list[Summand]:
-        """Return what workers can add for ``build_round``. That is nothing if it knows its result already."""
+        """Return the terms of the round's weighted sum, which worker processes can add for ``build_round``.
+
+        The list is empty if the round's model is already cached, or if the aggregation rule is not such a sum.
+        """
         inputs = get_inputs(body)
         if _compute_round_key(inputs, parent, restart) in self._built:
             return []
@@ -510,9 +516,9 @@ class LearningEngine:
 
         def compute() -> Aggregated:
             self._built.clear()  # first, so that the models of two passes are not in memory together
-            model = self.get_model(parent.model)
+            parent_model = self.get_model(parent.model)
             if not inputs:
-                return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
+                return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: parent_model}, b"")
 
             state = get_optimizer_state(params, parent, restart=restart)
             sources = Sources(
@@ -523,11 +529,16 @@ class LearningEngine:
                 round=(body, parent),
             )
             with spread():
-                built = self._updates.aggregate(params, inputs, model, state, sources)
+                aggregated = self._updates.aggregate(params, inputs, parent_model, state, sources)
 
-            # Only the model is evaluated now. The other vectors wait for the block.
-            waiting = {name: self.hold(each) for name, each in built.vectors.items() if name != built.result.model}
-            return replace(built, vectors=built.vectors | waiting)
+            # Scoring needs only the model. The other vectors, such as the optimiser's moments, are not needed before
+            # the block is built, and may be moved to temporary files until then.
+            other_vectors = {
+                digest: self.hold(vector)
+                for digest, vector in aggregated.vectors.items()
+                if digest != aggregated.result.model
+            }
+            return replace(aggregated, vectors=aggregated.vectors | other_vectors)
 
         return self._built.get(_compute_round_key(inputs, parent, restart), compute)
 

@@ -91,9 +91,9 @@ class LightFollower(Follower):
 
     def _follow(self) -> None:
         """Jump to the ledger's newest block, and take each later one until the stream ends."""
-        newest = self._ledger.get_head()
-        if newest is not None and newest.height > self._client.head.height:
-            self._take(newest, self._client.jump)
+        newest_block = self._ledger.get_head()
+        if newest_block is not None and newest_block.height > self._client.head.height:
+            self._take(newest_block, self._client.jump)
         if self._start_height is None:
             self._start_height = self._client.head.height
 
@@ -104,14 +104,21 @@ class LightFollower(Follower):
 
     def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
         """Verify a block with ``accept``, and pass its state to the loop."""
-        core, unseen = self._fetch_state(block.header)
+        core, num_unseen_trainers = self._fetch_state(block.header)
         accept(block.header, block.certificate)
 
-        state = replace(self._client.build_state(block, core), unseen_trainers=unseen)
+        state = replace(self._client.build_state(block, core), unseen_trainers=num_unseen_trainers)
         self._scheduler.post(lambda: self._set_state(state))
 
     def _fetch_state(self, header: Header) -> tuple[CoreState, int]:
-        """Return the followed part of a header's state, and the number of trainers that it lacks."""
+        """Fetch the state to which a header commits, and return it with the number of trainers that it leaves out.
+
+        With a few keys to follow, only their part of the state is fetched, with a proof. With no keys or with more than
+        ``MAX_KEYS``, the whole state is fetched, which leaves out no trainer.
+
+        Raises:
+            TransientError: If the ledger does not have this state yet.
+        """
         if 0 < len(self._keys) <= MAX_KEYS:
             proof = self._ledger.get_state_proof(header.state, self._keys)
             if proof is not None:

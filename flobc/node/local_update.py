@@ -64,8 +64,8 @@ def find_mechanism(genesis: Genesis) -> Mechanism | None:
     privacy = genesis.params.privacy
     if not privacy.noise:
         return None
-    drawn = count_sample(genesis.params.sync, len(genesis.trainers))
-    return Mechanism(privacy.clip / MICRO, privacy.noise / MICRO, max(1, drawn))
+    trainers_per_round = count_sample(genesis.params.sync, len(genesis.trainers))
+    return Mechanism(privacy.clip / MICRO, privacy.noise / MICRO, max(1, trainers_per_round))
 
 
 def load_nothing() -> None:
@@ -184,24 +184,25 @@ def _run_trainings(
 ) -> list[tuple[TrainResult, bytes]]:
     """Return the result of each training with the trainer's new state, which is empty if the task has none."""
     if coding.mechanism is not None:
-        return [(_train_privately(task, coding.mechanism, base, each), b"") for each in trainings]
+        return [(_train_privately(task, coding.mechanism, base, training), b"") for training in trainings]
     if trainings[0].state is not None:
-        return [_train_with_state(task, base, each) for each in trainings]
+        return [_train_with_state(task, base, training) for training in trainings]
 
     with requiring_reads(task, trainings[0].settings) as settings:
         return [(result, b"") for result in _train_all(task, base, trainings, settings)]
 
 
 def _train_all(task: Task, base: Vector, trainings: Sequence[Training], settings: TrainSettings) -> list[TrainResult]:
+    """Run the trainings in one call of the task's ``train_many``, or one by one if the task has no such method."""
     if not has_train_many(task):
-        return [_train_one(task, base, each, settings) for each in trainings]
+        return [_train_one(task, base, training, settings) for training in trainings]
 
-    starts = [each.get_start(base) for each in trainings]
-    seeds = [each.build_task_seed() for each in trainings]
-    with secret_defaults(seeds[0]) as seeded:
-        results = task.train_many(starts, [each.shard for each in trainings], settings, seeds)
+    starts = [training.get_start(base) for training in trainings]
+    seeds = [training.build_task_seed() for training in trainings]
+    with secret_defaults(seeds[0]) as seeded_libraries:
+        results = task.train_many(starts, [training.shard for training in trainings], settings, seeds)
 
-    if seeded and len(trainings) > 1:
+    if seeded_libraries and len(trainings) > 1:
         raise UsageError(
             "The task's train_many sets a global seed, so its trainers could get the same noise; give each a "
             "generator with its own seed, or remove train_many."
@@ -222,6 +223,7 @@ def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: T
 
 
 def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:
+    """Run a training of a task whose trainers keep their own state, and return its result and the new state."""
     seed = training.build_task_seed()
     with requiring_reads(task, training.settings) as settings, secret_defaults(seed):
         arguments = (training.get_start(base), training.shard, settings, seed, training.state or b"")
@@ -245,10 +247,11 @@ def finish_training(coding: UpdateCoding, base: Vector, training: Training, vect
     if not training.encodes:
         return TrainedUpdate(vector, None)
 
-    # New memory, because the task may have kept its vector.
+    # The candidate (the model that validators score) gets a new array, because the task may still use ``vector``.
     candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
     try:
-        update = make_update(coding, base, vector, base, training.load_residual(), candidate=candidate)
+        residual = training.load_residual()
+        update = make_update(coding, base, vector, subtracted=base, residual=residual, candidate=candidate)
     except PayloadFault:
         update = None
     return TrainedUpdate(vector if training.continues else None, update)
@@ -283,9 +286,10 @@ def make_update(
     if coding.masked is not None:
         vector = checked(vector, np.float32, coding.layout.size, "vector")
         update = EncoderInput(vector, NO_MODEL if subtracted is None else subtracted, NOTHING).compute()
-        return EncodedUpdate((encode_floats(update),), 0, None)
+        return EncodedUpdate((encode_floats(update),), norm=0, residual=None)
 
-    # The scored part of a private update depends on its norm, which is not known before (PRIV-18).
+    # The candidate is usually computed while the update is encoded. With differential privacy, it depends on the
+    # update's norm (PRIV-18), which is known only after the encoding. So the update is then decoded in a second pass.
     needs_second_pass = candidate is not None and coding.mechanism is not None
     base_model = None
     if candidate is not None and not needs_second_pass:

@@ -63,19 +63,25 @@ def mask_update(coding: MaskedCoding, update: Vector, trainer: Party, threshold:
     cohort = trainer.cohort
     dealing = deal(trainer, threshold)
 
-    rounding = np.random.default_rng(list(trainer.masking.derive_secret(tagged("Rounding", trainer.base))))
-    chunks, largest, clipped = coding.quantize(update, cohort.exponents, cohort.trainers[trainer.key].levels, rounding)
+    rounding_generator = np.random.default_rng(list(trainer.masking.derive_secret(tagged("Rounding", trainer.base))))
+    chunks, segment_maxima, num_clipped = coding.quantize(
+        update, cohort.exponents, cohort.trainers[trainer.key].levels, rounding_generator
+    )
     for_each(range(len(chunks)), lambda index: _add_masks(coding, index, chunks[index], dealing.seeds))
 
+    # A *peak* encodes roughly how large the largest value in one segment of the update is. The peaks are masked too.
     peaks = []
-    for segment, (value, exponent) in enumerate(zip(largest, cohort.exponents, strict=False)):
-        # Not from the rounding's generator: sums of peaks are public, and its outputs can be predicted from others.
+    for segment, (maximum, exponent) in enumerate(zip(segment_maxima, cohort.exponents, strict=False)):
+        # Each peak gets its own random number. The rounding's generator must not be used for this, because the sums of
+        # peaks are public, and some outputs of that generator would let others predict the rest.
         secret = trainer.masking.derive_secret(tagged("Peak", trainer.base + bytes([segment])))
-        peaks.append(encode_peak(value, exponent, int.from_bytes(secret[:8])))
+        peaks.append(encode_peak(maximum, exponent, int.from_bytes(secret[:8])))
+
+    # The header has the peaks followed by a 0, which must be 0 again in the sum once the masks are removed.
     fields = MaskedFields(dealing.share_digests, mask_peaks([*peaks, 0], dealing.seeds))
 
     first_chunk = dealing.boxes + _AUTHOR_TAG + trainer.key
-    return MaskedUpdate((first_chunk, *map(bytes, chunks)), fields, clipped)
+    return MaskedUpdate((first_chunk, *map(bytes, chunks)), fields, num_clipped)
 
 
 def _add_masks(coding: MaskedCoding, index: int, chunk: bytearray, seeds: Seeds) -> None:
@@ -93,7 +99,8 @@ def validate_masked(coding: MaskedCoding, chunks: Sequence[bytes], trainer: byte
     if [len(chunks[index]) for index in range(1, len(chunks))] != coding.chunk_bytes:
         raise PayloadFault("bad_length", "a masked update whose chunks do not fit the model")
 
-    # A copy without the author's name is another payload, and displaces nothing.
+    # The first chunk ends with its author's key, which exposes a copy. A copy from which that ending was removed is
+    # a different payload, and so cannot displace the original.
     ending = bytes(chunks[0][-len(_AUTHOR_TAG + trainer) :])
     if ending.startswith(_AUTHOR_TAG) and not ending.endswith(trainer):
         raise PayloadFault("bad_keys", "a masked update that names another trainer as its author")

@@ -117,6 +117,7 @@ class ModelUpdater:
             logger.warning("Cannot store the model (%s), so a restart fetches all of it; free disk space.", error)
 
     def _load(self) -> _BlockModel | None:
+        """Return the model that was saved before a restart, or None if it is missing, damaged or not its header's."""
         try:
             stored = None if self._saved is None else self._saved.load()
         except (DataError, OSError) as error:
@@ -133,7 +134,10 @@ class ModelUpdater:
         return len(model) == spec.size and compute_model_digest(model, spec.chunk_size) == header.model
 
     def _advance(self, last: _BlockModel, head: Header) -> Vector | None:
-        """Return the model of ``head`` from an earlier one, or None if steps are no cheaper or do not work."""
+        """Return the model of ``head``, computed by applying the blocks' steps to the ``last`` known model.
+
+        Return None if the whole model must be fetched instead: because the steps are larger, missing or wrong.
+        """
         if last.header.model == head.model:
             return last.model
 
@@ -155,7 +159,7 @@ class ModelUpdater:
             return self._ledger.get_step(digest, self._coding.size_bytes)
 
         model = last.model
-        out = None  # the first step needs new memory, because trainings may still use the old model
+        output_buffer = None  # the first step needs new memory, because trainings may still use the old model
         with ThreadPoolExecutor(FETCHERS, "flobc-steps") as executor:
             for step in executor.map(fetch, digests):
                 if step is None:
@@ -164,29 +168,32 @@ class ModelUpdater:
                     return None
 
                 self._on_fetch("step", len(step))
-                model = self._coding.apply(model, step, out)
-                out = model
+                model = self._coding.apply(model, step, output_buffer)
+                output_buffer = model
         return model
 
     def _list_steps(self, last: Header, head: Header) -> list[bytes] | None:
-        """Return the digests of the steps between two headers, or None if the whole model is smaller.
+        """Return the digests of the steps that lead from the model of ``last`` to that of ``head``.
+
+        The headers between the two are fetched from a ledger, and checked against ``head``. The result is None if
+        fetching the whole model is cheaper, if ``head`` does not come after ``last``, or if the ledger lacks a header.
 
         Raises:
             DataError: If the headers between them are not those of this chain.
         """
         max_steps = self._coding.steps_per_model
-        gap = head.height - last.height
+        num_new_blocks = head.height - last.height
         # Blocks without a step are rare, so the headers of a much longer gap are not worth fetching.
-        if last.chain != head.chain or not 0 < gap <= 2 * max_steps + SAVE_BLOCKS:
+        if last.chain != head.chain or not 0 < num_new_blocks <= 2 * max_steps + SAVE_BLOCKS:
             return None
 
         headers = [last]
-        while len(headers) < gap:
-            missing = gap - len(headers)
-            page = self._ledger.list_blocks(last.height + len(headers), min(missing, MAX_PAGE))
+        while len(headers) < num_new_blocks:
+            num_missing = num_new_blocks - len(headers)
+            page = self._ledger.list_blocks(last.height + len(headers), min(num_missing, MAX_PAGE))
             if not page:
                 return None
-            headers += [block.header for block in page[:missing]]
+            headers += [block.header for block in page[:num_missing]]
         headers.append(head)
 
         if any(child.parent != compute_header_digest(parent) for parent, child in itertools.pairwise(headers)):

@@ -54,19 +54,21 @@ def encrypt_chunks(
     Returns:
         The payload to publish: a chunk with the keys for the recipients, then the encrypted chunks.
     """
+    # The nonce is derived from the update's content.
     indices = range(len(chunks))
     content_key = trainer.derive_secret(tagged("Content", context))
-    content = b"".join(for_each(indices, lambda index: compute_tag(content_key, index, chunks[index])))
-    nonce = trainer.derive_secret(tagged("Nonce", context + content))
+    content_tags = b"".join(for_each(indices, lambda index: compute_tag(content_key, index, chunks[index])))
+    nonce = trainer.derive_secret(tagged("Nonce", context + content_tags))
 
-    owner = context[:_SESSION_CONTEXT_BYTES]
-    session = trainer.derive_secret(tagged("Session", owner + b"".join(recipients)))
-    boxes = _get_box_encoder(owner)(session, tuple(recipients))
+    # All updates of a trainer for the same recipients share a session secret. Each recipient gets it in its own *box*.
+    session_context = context[:_SESSION_CONTEXT_BYTES]
+    session_secret = trainer.derive_secret(tagged("Session", session_context + b"".join(recipients)))
+    boxes = _get_box_encoder(session_context)(session_secret, tuple(recipients))
 
-    secret = derive_update_secret(session, context, nonce)
-    keys = UpdateKeys(nonce, compute_check(secret, context), boxes)
-    encrypted = for_each(indices, lambda index: encrypt_chunk(secret, context, index, chunks[index]))
-    return (b"".join(keys), *encrypted)
+    update_secret = derive_update_secret(session_secret, context, nonce)
+    keys = UpdateKeys(nonce, compute_check(update_secret, context), boxes)
+    encrypted_chunks = for_each(indices, lambda index: encrypt_chunk(update_secret, context, index, chunks[index]))
+    return (b"".join(keys), *encrypted_chunks)
 
 
 def build_context(chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
@@ -149,19 +151,19 @@ class PayloadReader:
         context = get_context(payload)
 
         # A validator that judges the update must open the boxes, because it has to check them too.
-        known = None if recipients else self._secrets.get(compute_update_id(payload.header))
-        if known is not None and compute_check(known, context) == keys.check:
-            return known
+        stored_secret = None if recipients else self._secrets.get(compute_update_id(payload.header))
+        if stored_secret is not None and compute_check(stored_secret, context) == keys.check:
+            return stored_secret
 
-        session = self._find_session(keys.boxes, context[:_SESSION_CONTEXT_BYTES], tuple(recipients))
-        secret = None if session is None else derive_update_secret(session, context, keys.nonce)
+        session_secret = self._find_session(keys.boxes, context[:_SESSION_CONTEXT_BYTES], tuple(recipients))
+        secret = None if session_secret is None else derive_update_secret(session_secret, context, keys.nonce)
         if secret is None or compute_check(secret, context) != keys.check:
             if secret is not None and recipients:
                 raise PayloadFault("bad_keys", "the update names another secret than the validators got")
-            update = compute_update_id(payload.header).hex()[:12]
+            short_id = compute_update_id(payload.header).hex()[:12]
             raise NotFoundError(
-                f"Update {update} is encrypted, and there is no key for it; use the secrets that one of the chain's "
-                "validators has stored."
+                f"Update {short_id} is encrypted, and there is no key for it; use the secrets that one of the "
+                "chain's validators has stored."
             )
 
         if self._stores is not None and self._stores.secrets is not None:
@@ -171,33 +173,49 @@ class PayloadReader:
     def drop_old_sessions(self) -> None:
         """Forget the session secrets whose reading key was deleted (PRIV-7)."""
         sessions = self._sessions
-        self._sessions = {}  # all of them, if the keys cannot be read
-        kept = {key.public_key for key in self._list_keys()}
-        self._sessions = {owner: item for owner, item in sessions.items() if item.reader in kept}
+        self._sessions = {}  # cleared first, so that all are forgotten if loading the keys fails
+        remaining_keys = {key.public_key for key in self._list_keys()}
+        self._sessions = {owner: session for owner, session in sessions.items() if session.reader in remaining_keys}
 
     def _list_keys(self) -> list[Identity]:
         """Return all keys. They are loaded again each time, because a deleted key must not stay in memory."""
         reading_keys = [] if self._stores is None else self._stores.keys.load()
         return [*reading_keys, *self._keys]
 
-    def _find_session(self, boxes: bytes, owner: bytes, recipients: tuple[bytes, ...]) -> bytes | None:
-        """Return the session secret in this reader's box, or None if there is no key for it."""
-        known = self._sessions.get(owner)
-        if known is not None and known.boxes == boxes and (not recipients or recipients == known.recipients):
-            return known.secret
+    def _find_session(self, boxes: bytes, session_context: bytes, recipients: tuple[bytes, ...]) -> bytes | None:
+        """Return a trainer's session secret, from the cache or by opening the box that is meant for one of our keys.
 
-        for reader in self._list_keys():
+        Args:
+            boxes: The session secret, encrypted once for each validator.
+            session_context: The chain's id and the trainer's key.
+            recipients: The reading keys of all validators, if their boxes must be checked too. Otherwise it is empty.
+
+        Returns:
+            The secret, or None if this reader has no key for any box.
+
+        Raises:
+            PayloadFault: If the boxes do not give the same secret to all ``recipients``.
+        """
+        cached_session = self._sessions.get(session_context)
+        if (
+            cached_session is not None
+            and cached_session.boxes == boxes
+            and (not recipients or recipients == cached_session.recipients)
+        ):
+            return cached_session.secret
+
+        for reading_key in self._list_keys():
             if not recipients:
-                secret = open_box(boxes, owner, reader, self._genesis.validators)
-            elif reader.public_key in recipients:
-                secret = unwrap_secret(boxes, owner, recipients, reader)
+                secret = open_box(boxes, session_context, reading_key, self._genesis.validators)
+            elif reading_key.public_key in recipients:
+                secret = unwrap_secret(boxes, session_context, recipients, reading_key)
                 if not secret:
                     raise PayloadFault("bad_keys", "the trainer did not give the same secret to every validator")
             else:
                 continue
 
             if secret is not None:
-                self._sessions[owner] = _Session(secret, boxes, recipients, reader.public_key)
+                self._sessions[session_context] = _Session(secret, boxes, recipients, reading_key.public_key)
                 return secret
         return None
 

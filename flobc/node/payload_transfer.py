@@ -96,48 +96,62 @@ class Assembler:
 
     def keep_only(self, wants: Callable[[UpdateHeader], bool]) -> None:
         """Drop incomplete updates that ``wants`` rejects."""
-        for queue in list(self._open.values()):
-            for update, item in list(queue.items()):
-                if not wants(item.header):
-                    self._forget(item.header.trainer, update)
+        for trainer_updates in list(self._open.values()):
+            for update, unfinished in list(trainer_updates.items()):
+                if not wants(unfinished.header):
+                    self._forget(unfinished.header.trainer, update)
 
     def _take_header(self, header: UpdateHeader) -> Payload | None:
-        update = compute_update_id(header)
-        if update in self._trainers or update in self._finished.get(header.trainer, ()) or not self._wants(header):
+        """Start to collect an update's chunks, unless the update is known or unwanted.
+
+        If its trainer then has too many incomplete updates, the oldest is dropped. A payload is returned only if the
+        update has no chunks, and so is complete at once.
+        """
+        update_id = compute_update_id(header)
+        if (
+            update_id in self._trainers
+            or update_id in self._finished.get(header.trainer, ())
+            or not self._wants(header)
+        ):
             return None
 
-        queue = self._open.setdefault(header.trainer, OrderedDict())
-        queue[update] = _Unfinished(header)
-        self._trainers[update] = header.trainer
-        if len(queue) > MAX_OPEN_UPDATES:
-            self._forget(header.trainer, next(iter(queue)))
-        return self._finish(queue[update], update)
+        trainer_updates = self._open.setdefault(header.trainer, OrderedDict())
+        trainer_updates[update_id] = _Unfinished(header)
+        self._trainers[update_id] = header.trainer
+        if len(trainer_updates) > MAX_OPEN_UPDATES:
+            self._forget(header.trainer, next(iter(trainer_updates)))
+        return self._finish(trainer_updates[update_id], update_id)
 
-    def _take_chunk(self, item: _Unfinished, chunk: UpdateChunk) -> Payload | None:
-        header = item.header
-        fits = item.size_bytes + len(chunk.payload) <= header.size_bytes
-        if chunk.index in item.chunks or not fits:
+    def _take_chunk(self, unfinished: _Unfinished, chunk: UpdateChunk) -> Payload | None:
+        """Add a chunk unless it is repeated, too large or forged. Return the payload if it is now complete, or None."""
+        header = unfinished.header
+        fits_signed_size = unfinished.size_bytes + len(chunk.payload) <= header.size_bytes
+        if chunk.index in unfinished.chunks or not fits_signed_size:
             return None
 
         leaf = chunk_digest(chunk.payload)
         if not verify_inclusion(leaf, chunk.index, header.num_chunks, chunk.proof, header.payload_root):
             return None
 
-        item.chunks[chunk.index] = chunk.payload
-        item.size_bytes += len(chunk.payload)
-        return self._finish(item, chunk.update)
+        unfinished.chunks[chunk.index] = chunk.payload
+        unfinished.size_bytes += len(chunk.payload)
+        return self._finish(unfinished, chunk.update)
 
-    def _finish(self, item: _Unfinished, update: bytes) -> Payload | None:
-        header = item.header
-        if len(item.chunks) < header.num_chunks:
+    def _finish(self, unfinished: _Unfinished, update: bytes) -> Payload | None:
+        """Return the update's payload if all its chunks have arrived, and otherwise None.
+
+        An update whose chunks do not add up to the signed size is dropped.
+        """
+        header = unfinished.header
+        if len(unfinished.chunks) < header.num_chunks:
             return None
 
         self._forget(header.trainer, update)
-        if item.size_bytes != header.size_bytes:
+        if unfinished.size_bytes != header.size_bytes:
             return None
 
         self._finished.setdefault(header.trainer, deque(maxlen=MAX_FINISHED_UPDATES)).append(update)
-        return Payload(header, tuple(item.chunks[index] for index in range(header.num_chunks)))
+        return Payload(header, tuple(unfinished.chunks[index] for index in range(header.num_chunks)))
 
     def _forget(self, trainer: bytes, update: bytes) -> None:
         queue = self._open[trainer]
@@ -194,7 +208,7 @@ class Receiver:
 
     def take(self, entries: list[Entry]) -> None:
         """Process records of the topic. The payloads that they complete are stored in one job."""
-        complete: list[Payload] = []
+        complete_payloads: list[Payload] = []
         for entry in entries:
             self._next_offsets[entry.partition] = entry.offset + 1
             try:
@@ -203,6 +217,7 @@ class Receiver:
                 logger.debug("ignored a record of the updates topic: %s", error)
                 continue
 
+            # A trainer's notice that it leaves or returns waits, so that it does not overtake the trainer's update.
             if isinstance(record, Presence) and record.trainer in self._storing:
                 self._storing[record.trainer].append(record)
             elif isinstance(record, Request):
@@ -210,10 +225,10 @@ class Receiver:
             elif isinstance(record, UpdateHeader | UpdateChunk):
                 payload = self._take_part(record, entry)
                 if payload is not None:
-                    complete.append(payload)
+                    complete_payloads.append(payload)
 
-        if complete:
-            self._store(complete)
+        if complete_payloads:
+            self._store(complete_payloads)
 
     def forget_unwanted(self) -> None:
         """Drop all updates that ``wants`` no longer accepts."""
@@ -225,6 +240,7 @@ class Receiver:
         }
         self._stored &= self._begun.keys()
 
+        # Rebuild the index of the different updates that have the same trainer, base height and k.
         self._variants = {}
         for update, begun in self._begun.items():
             self._variants.setdefault(build_identity_key(begun.header), set()).add(update)
@@ -281,15 +297,18 @@ class Receiver:
             outcomes = list(zip(payloads, are_stored, strict=True))
             self._deliver([payload.header for payload, is_stored in outcomes if is_stored])
 
-            failed = [payload for payload, is_stored in outcomes if not is_stored and self._wants(payload.header)]
-            if failed:
-                self._scheduler.call_later(RETRY_MS, lambda: self._store(failed))
+            unstored_payloads = [
+                payload for payload, is_stored in outcomes if not is_stored and self._wants(payload.header)
+            ]
+            if unstored_payloads:
+                self._scheduler.call_later(RETRY_MS, lambda: self._store(unstored_payloads))
 
+            # Pass on the Presence records that have waited for these payloads.
             for payload in payloads:
                 for presence in self._storing.pop(payload.header.trainer, ()):
                     self._relay(presence)
 
-        self._scheduler.submit("store", lambda: list(map(self._put, payloads)), 0, finish)
+        self._scheduler.submit("store", lambda: list(map(self._put, payloads)), duration_ms=0, done=finish)
 
     def _put(self, payload: Payload) -> bool:
         try:

@@ -60,8 +60,8 @@ class PluginRound:
         ordered_indices = [index_of_row[row] for row in row_order]
 
         decisions = [self.body.decisions[index] for index in ordered_indices]
-        weights = np.array([item.weight for item in decisions], np.float64)
-        seed = hashlib.sha256(tagged("RuleSeed", b"".join(item.update for item in decisions))).digest()
+        weights = np.array([decision.weight for decision in decisions], np.float64)
+        seed = hashlib.sha256(tagged("RuleSeed", b"".join(decision.update for decision in decisions))).digest()
 
         return {
             "round": self.parent.height + 1,
@@ -69,7 +69,7 @@ class PluginRound:
             "seed": int.from_bytes(seed[:4]),
             "model": view_read_only(self.model),
             "vectors": rows.read_matrix(row_order),
-            "weights": weights / (weights.sum() or 1),
+            "weights": weights / (weights.sum() or 1),  # all weights may be 0
         }
 
 
@@ -89,16 +89,19 @@ class PluginAggregator:
         params = self._round.params
         model = self._round.model
         decisions = self._round.body.decisions
-        indices = [index for index, item in enumerate(decisions) if item.is_aggregated]
+        indices = [index for index, decision in enumerate(decisions) if decision.is_aggregated]
 
         is_scored = params.scoring.mode != "joint"  # joint scores follow from this rule's result
         context = Context(**self._round.describe(rows, indices, is_scored=is_scored))
+        # The digests of the state's pages must fit into the room that the updates' shares leave in a ready.
         max_bytes = (MAX_TRAINERS - len(indices)) // _UPDATES_PER_PAGE * model.nbytes
         result, state = aggregate_by_plugin(params.aggregation.rule, context, self._round.read_state(), max_bytes)
         self.pages = _cut_pages(state, len(model))
 
         if not isinstance(result, dict):
             return result
+
+        # The rule has returned a weight for each trainer. Turn these into integer weights, in the order of the rows.
         trainers = [decisions[indices[position]].trainer for position in rows.positions]
         return [math.floor(rows.mass * result[trainer]) for trainer in trainers]
 
@@ -132,9 +135,10 @@ def aggregate_by_plugin(
 
     if not result.keys() <= set(trainers):
         raise build_rule_error(name, "returned a dictionary whose keys are not the trainers of its updates")
-    listed = [result.get(trainer, 0) for trainer in trainers]
-    weights = _read_finite(name, listed, len(trainers), "with a weight for each trainer").tolist()
+    weights_in_order = [result.get(trainer, 0) for trainer in trainers]
+    weights = _read_finite(name, weights_in_order, len(trainers), "with a weight for each trainer").tolist()
 
+    # A sum that exceeds 1 only by rounding is scaled down to 1. A smaller sum stays as it is.
     total = max(math.fsum(weights), 1)
     if min(weights) < 0 or total > 1 + _ROUNDING:
         raise build_rule_error(name, "returned weights that are negative, or whose sum is above 1")
@@ -153,12 +157,12 @@ def score_by_plugin(plugin_round: PluginRound, rows: UpdateRows, **own: Any) -> 
         UsageError: If the function fails, or does not return one number for each update.
     """
     name = plugin_round.params.scoring.mode
-    scored = plugin_round.body.scored
-    context = Context(**plugin_round.describe(rows, scored, is_scored=False), **own)
+    scored_indices = plugin_round.body.scored
+    context = Context(**plugin_round.describe(rows, scored_indices, is_scored=False), **own)
     trainers = [update.trainer for update in context.updates]
 
     result, _ = call_rule(name, context, plugin_round.read_state(), owner=plugin_round.params.aggregation.rule)
-    scores = _read_numbers(name, result, np.float64, len(scored), "with a score for each update")
+    scores = _read_numbers(name, result, np.float64, len(scored_indices), "with a score for each update")
 
     # Any trainer can send an update whose loss is huge or NaN, and that must not end the chain.
     limit = MAX_PLUGIN_SCORE // PPM
@@ -168,8 +172,8 @@ def score_by_plugin(plugin_round: PluginRound, rows: UpdateRows, **own: Any) -> 
         )
         scores = np.clip(np.nan_to_num(scores, nan=-limit), -limit, limit)
 
-    by_trainer = dict(zip(trainers, scores.tolist(), strict=True))
-    return tuple(round(by_trainer[plugin_round.body.decisions[index].trainer] * PPM) for index in scored)
+    score_by_trainer = dict(zip(trainers, scores.tolist(), strict=True))
+    return tuple(round(score_by_trainer[plugin_round.body.decisions[index].trainer] * PPM) for index in scored_indices)
 
 
 def build_train(task: Task, own: Examples, settings: TrainSettings, seed: int) -> Callable[..., Vector]:
@@ -183,7 +187,7 @@ def build_train(task: Task, own: Examples, settings: TrainSettings, seed: int) -
     """
 
     def train(model: Vector, examples: Examples = own, **changes: Any) -> Vector:
-        if "steps" in changes or "epochs" in changes:  # each replaces the other
+        if "steps" in changes or "epochs" in changes:  # either one replaces both in the chain's settings
             changes = {"steps": None, "epochs": None, **changes}
         return task.train(np.array(model, np.float32), examples, replace(settings, **changes), seed).vector
 
@@ -198,7 +202,10 @@ def view_read_only(array: Float32s) -> Float32s:
 
 
 def _read_numbers(name: str, result: object, dtype: type, size: int, meaning: str) -> Any:
-    """Return a rule's result as a new array of the shape (size,), or raise UsageError."""
+    """Return the ``result`` of the rule ``name`` as a new array of the shape (size,), or raise UsageError.
+
+    ``meaning`` ends the error message about a wrong shape, for example "with a score for each update".
+    """
     try:
         with np.errstate(over="ignore"):
             numbers: Any = np.array(np.asarray(result).astype(dtype, casting="same_kind"), order="C")
@@ -217,6 +224,7 @@ def _read_finite(name: str, result: object, size: int, meaning: str) -> Any:
 
 
 def _cut_pages(state: bytes, size: int) -> list[Vector]:
+    """Cut a rule's state into vectors of ``size`` float32 numbers. The last one is padded with zeros."""
     page_bytes = 4 * size
     starts = range(0, len(state), page_bytes)
     return [np.frombuffer(state[start : start + page_bytes].ljust(page_bytes, b"\0"), "<f4") for start in starts]

@@ -111,29 +111,39 @@ class Retention:
         self._drop_models(state)
 
         # An update is settled when a block has decided about it, or when its base has become too old.
-        settled = {decision.update for decision in state.head.body.decisions}
-        settled |= {update for update, base in self._open.items() if not is_allowed(base)}
-        for update in settled:
+        settled_updates = {decision.update for decision in state.head.body.decisions}
+        settled_updates |= {update for update, base in self._open.items() if not is_allowed(base)}
+        for update in settled_updates:
             self._open.pop(update, None)
 
-        self._settled.append(settled)
+        self._settled.append(settled_updates)
         if len(self._settled) > LINGERING_ROUNDS:
             self._drop_updates(self._settled.popleft())
 
     def _drop_models(self, state: ChainState) -> None:
+        """Delete all models, steps and moments of the server optimiser that are no longer needed.
+
+        The first model, the best model, the newest models and the bases that the state still names are kept.
+        """
         height = state.height
-        oldest = height
+        oldest_base = height
         if self._serves_trainers:
-            oldest = find_oldest_open_base(state.params, state.core.trainers.values(), height)
+            oldest_base = find_oldest_open_base(state.params, state.core.trainers.values(), height)
 
-        # The model before a base shows the last step.
-        kept = {at: model for at, model in self._models.items() if at >= oldest - 1 or at in (0, self._best_height)}
-        self._models = kept | state.core.base_models
+        # The model before the oldest base stays too, because scoring computes the chain's last step from the two.
+        recent_models = {
+            block_height: model
+            for block_height, model in self._models.items()
+            if block_height >= oldest_base - 1 or block_height in (0, self._best_height)
+        }
+        self._models = recent_models | state.core.base_models
         # A validator that is one block behind still asks for the moments of the block before the newest.
-        self._moments = {at: moments for at, moments in self._moments.items() if at >= height - 1}
+        self._moments = {
+            block_height: moments for block_height, moments in self._moments.items() if block_height >= height - 1
+        }
 
-        needed = frozenset(self._models.values()).union(self._steps, *self._moments.values())
-        self._caches.keep_models(needed)
+        needed_digests = frozenset(self._models.values()).union(self._steps, *self._moments.values())
+        self._caches.keep_models(needed_digests)
 
     def _drop_updates(self, updates: set[bytes]) -> None:
         self._caches.drop_updates(updates)

@@ -87,11 +87,15 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
         is_unchanged = result == build_unchanged_result(parent, restart=restart)
         return None if is_unchanged else ("AGG-45", "the block has no update, but changes the model or the optimiser")
 
+    # The server optimiser counts its steps only if it has moments, and a restart sets both to 0.
     state = get_optimizer_state(params, parent, restart=restart)
-    moments = 0 if state is None else MOMENTS[params.optimizer.name]
-    steps = state.steps + 1 if state is not None and moments else 0
-    if result.optimizer.steps != steps or len(result.optimizer.moments) != moments:
-        return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
+    expected_moments = 0 if state is None else MOMENTS[params.optimizer.name]
+    expected_steps = state.steps + 1 if state is not None and expected_moments else 0
+    if result.optimizer.steps != expected_steps or len(result.optimizer.moments) != expected_moments:
+        return (
+            "AGG-44",
+            f"the server optimiser must have {expected_moments} moments and {expected_steps} steps after this block",
+        )
 
     needs_residual = params.codec in CODECS_WITH_RESIDUAL and not restart
     has_residual = result.optimizer.residual is not None
@@ -114,5 +118,12 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
 
 def build_rule_spec(params: AggregationParams, num_updates: int) -> RuleSpec:
     """Return the rule for a round that uses ``num_updates`` updates, without the function of a plug-in."""
-    byzantine = params.byzantine_ppm * num_updates // PPM
-    return RuleSpec(params.rule, params.trim_ppm, byzantine, params.krum_m, None, bool(params.norm_factor_ppm))
+    num_byzantine = params.byzantine_ppm * num_updates // PPM
+    return RuleSpec(
+        name=params.rule,
+        trim_ppm=params.trim_ppm,
+        byzantine=num_byzantine,
+        selected=params.krum_m,
+        plugin=None,
+        clips_statistics=bool(params.norm_factor_ppm),
+    )

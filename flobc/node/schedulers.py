@@ -63,6 +63,7 @@ class VirtualScheduler:
 
     def submit(self, kind: str, work: Callable[[], T], duration_ms: int, done: Callable[[T], None]) -> None:
         """Schedule a job; its result arrives after ``duration_ms`` of virtual time."""
+        # A job is short if the last one of its kind was. The first job of a kind always goes to a worker.
         is_short = kind not in self._waiting and self._cpu_s.get(kind, HANDOVER_S) < HANDOVER_S
         job = _Job(kind, work, None if is_short else Future())
 
@@ -98,15 +99,21 @@ class VirtualScheduler:
         self.call_later(0, callback)
 
     def run_until(self, finished: Callable[[], bool]) -> bool:
-        """Handle events in the order of virtual time. An exception in a job is raised here."""
+        """Handle events in the order of virtual time, until ``finished`` returns True.
+
+        An exception in a job is raised here.
+
+        Returns:
+            False if no event is left before that. Otherwise True.
+        """
         while not finished():
             if not self._events:
                 return False
 
             self._now_ms, _, job, callback = heapq.heappop(self._events)
-            if job is None:
+            if job is None:  # a timer
                 callback()
-            elif job.future is None:
+            elif job.future is None:  # a short job, which the loop runs itself
                 callback(self._do(job))
             else:
                 callback(job.future.result())
@@ -172,8 +179,8 @@ class WallScheduler:
             done(future.result())
 
         context = contextvars.copy_context()  # the job belongs to the trace in which it was submitted
-        submitted = self._executor.submit(context.run, do)
-        submitted.add_done_callback(lambda future: self.post(lambda: finish(future)))
+        job_future = self._executor.submit(context.run, do)
+        job_future.add_done_callback(lambda future: self.post(lambda: finish(future)))
 
     def post(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` on the loop as soon as possible. Any thread may call this."""
@@ -184,7 +191,11 @@ class WallScheduler:
         heapq.heappush(self._timers, _Timer(self.now_ms + delay_ms, next(self._order), callback))
 
     def run_until(self, finished: Callable[[], bool]) -> bool:
-        """Handle results and timers as they arrive."""
+        """Handle results and timers as they arrive, until ``finished`` returns True.
+
+        Returns:
+            False if no job or timer is left before that, unless the scheduler is ``attended``. Otherwise True.
+        """
         while not finished():
             if not (self._running.total() or self._timers or self._attended):
                 return False

@@ -128,17 +128,18 @@ class TopicReader:
             self._thread.join(timeout_s)
 
     def _run(self) -> None:
-        generation = 0  # the rewind from which this thread reads
+        """Read batches and post them to the loop, until ``stop`` is called or an error occurs that no retry can fix."""
+        generation = 0  # how many rewinds this thread has carried out
         while not self._stopping.is_set():
             try:
                 if self._on_ends is not None:
                     self._scheduler.post(partial(self._on_ends, self._topic.ends()))
                     self._on_ends = None
 
-                wanted = self._generation  # read once, because the loop may rewind again during the seek
-                if generation != wanted:
+                newest_generation = self._generation  # read once, because the loop may rewind again during the seek
+                if generation != newest_generation:
                     self._topic.seek(self._choose())
-                    generation = wanted
+                    generation = newest_generation
 
                 entries = self._read()
             except TransientError as error:
@@ -155,24 +156,29 @@ class TopicReader:
                 return
 
             if entries:
-                self._room.acquire()
+                self._room.acquire()  # blocks while too many batches wait for the loop
                 self._scheduler.post(partial(self._deliver, generation, entries))
                 self._pause(entries)
 
     def _pause(self, entries: list[Entry]) -> None:
-        sizes: Counter[int] = Counter()
+        """Wait for ``get_pause_s`` seconds after a batch, so that the next read returns more records.
+
+        The wait has parts of doubling length, and the pause is computed again after each. After a large batch, it ends
+        with the first part, because more records may be waiting.
+        """
+        bytes_by_partition: Counter[int] = Counter()
         for entry in entries:
-            sizes[entry.partition] += len(entry.value)
-        is_large = (
+            bytes_by_partition[entry.partition] += len(entry.value)
+        is_large_batch = (
             len(entries) >= LARGE_BATCH_RECORDS
-            or sizes.total() >= LARGE_BATCH_BYTES
-            or max(sizes.values()) >= LARGE_PARTITION_BYTES
+            or bytes_by_partition.total() >= LARGE_BATCH_BYTES
+            or max(bytes_by_partition.values()) >= LARGE_PARTITION_BYTES
         )
 
         start_s = time.monotonic()
         part_s = PAUSE_PART_S
         while (left_s := start_s + self._get_pause_s() - time.monotonic()) > 0:
-            if self._stopping.wait(min(left_s, part_s)) or is_large:
+            if self._stopping.wait(min(left_s, part_s)) or is_large_batch:
                 return
             part_s *= 2
 
@@ -262,30 +268,34 @@ def find_last_headers(
     """
     ends = updates.ends()
     starts = updates.starts()
-    own = {updates.find_partition(trainer) for trainer in trainers}
-    updates.seek({partition: end for partition, end in ends.items() if partition not in own})
+    trainer_partitions = {updates.find_partition(trainer) for trainer in trainers}
+    # The trainers' partitions are read from their beginning, and all others are skipped.
+    updates.seek({partition: end for partition, end in ends.items() if partition not in trainer_partitions})
 
-    unread = {partition for partition in own if ends[partition] > starts[partition]}
-    if unread:
-        count = sum(ends[partition] - starts[partition] for partition in unread)
-        logger.info("searching %d records of the updates topic for the last signed update", count)
+    unread_partitions = {partition for partition in trainer_partitions if ends[partition] > starts[partition]}
+    if unread_partitions:
+        num_records = sum(ends[partition] - starts[partition] for partition in unread_partitions)
+        logger.info("searching %d records of the updates topic for the last signed update", num_records)
 
     headers: dict[bytes, UpdateHeader] = {}
-    while unread and not stopping.is_set():
+    while unread_partitions and not stopping.is_set():
         entries = updates.read(READ_S)
         if not entries and not updates.is_receiving:
-            unread -= _find_deleted(updates, unread, ends)
+            unread_partitions -= _find_deleted(updates, unread_partitions, ends)
 
         for entry in entries:
             if entry.offset + 1 >= ends.get(entry.partition, 0):
-                unread.discard(entry.partition)
+                unread_partitions.discard(entry.partition)
 
             header = read_record(entry.value)
             if not isinstance(header, UpdateHeader) or header.chain != chain or header.trainer not in trainers:
                 continue
 
-            last = headers.get(header.trainer)
-            is_higher = last is None or (header.base_height, header.k) > (last.base_height, last.k)
+            highest_header = headers.get(header.trainer)
+            is_higher = highest_header is None or (header.base_height, header.k) > (
+                highest_header.base_height,
+                highest_header.k,
+            )
             if is_higher and verify_message(header):
                 headers[header.trainer] = header
     return headers

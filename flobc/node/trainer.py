@@ -164,7 +164,7 @@ class LocalResult:
     clipped: int = 0
 
 
-_NOTHING = LocalResult(None, None)
+_NO_UPDATE = LocalResult(None, None)
 
 
 class _LocalModel(NamedTuple):
@@ -237,30 +237,30 @@ class TrainerNode:
         self._on_clipped = on_clipped
 
         self._role = rules.TrainerRole(spec.identity.public_key, spec.join)
-        self._masking: Identity | None = None
+        self._masking_key: Identity | None = None
         if self._state.core.cohort is not None:
-            self._masking = derive_masking_key(spec.identity, environment.entropy)
+            self._masking_key = derive_masking_key(spec.identity, environment.entropy)
             examples = spec.maker.count_examples(len(spec.shard))
-            self._role = replace(self._role, masking_key=self._masking.public_key, examples=examples)
+            self._role = replace(self._role, masking_key=self._masking_key.public_key, examples=examples)
 
-        self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
+        self._last_headers: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
         for header in spec.signed:  # so that no other header with the same base and k is signed (ROUND-2)
             self._remember(header)
 
-        self._current: Train | None = None  # the training that runs
-        self._local: _LocalModel | None = None
+        self._running_duty: Train | None = None  # the training that runs
+        self._local_model: _LocalModel | None = None
         self._diverged_base = -1
-        self._held: list[Payload] = []  # signed updates that the maker has not released yet
+        self._unreleased: list[Payload] = []  # signed updates that the maker has not released yet
 
         # ``step`` skips its work while these two stay the same.
         self._last_seen: tuple[object, object, object] = (None, None, None)
         self._last_inputs: tuple[object, ...] = ()
 
         self._residuals = spec.residuals if context.engine.coding.codec.error_feedback else None
-        self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
+        self._residual_header: UpdateHeader | None = None  # the update whose residual enters the next ones
         self._load_residual: Callable[[], Vector | None] = load_nothing
 
-        self._presence: Presence | None = None  # the last one that was sent
+        self._last_presence: Presence | None = None  # the last one that was sent
         self._has_finished = spec.has_finished
 
     @property
@@ -286,30 +286,39 @@ class TrainerNode:
         return any(isinstance(duty, Train) and self._exceeds_budget(duty) for duty in self._get_duties())
 
     def _exceeds_budget(self, duty: Train) -> bool:
-        maximum = self._context.max_updates
-        return maximum is not None and duty.updates > maximum
+        max_updates = self._context.max_updates
+        return max_updates is not None and duty.updates > max_updates
 
     def _get_duties(self) -> tuple[Duty, ...]:
         return rules.get_duties(self._role, self._state)
 
     def step(self) -> bool:
-        """Start the next training if one is due. Return whether the chain's state changed."""
-        # This runs after every event of the loop, and most events change nothing. All these objects are immutable, so
-        # if they are the same ones as last time, there is nothing new to do.
-        state = self._state
-        last_state, last_role, last_training = self._last_seen
-        if state is last_state and self._role is last_role and self._current is last_training:
-            return False
-        self._last_seen = (state, self._role, self._current)
+        """Do what the chain's state asks of this trainer. The driver calls this after every event.
 
-        self._publish_held()
+        The trainer publishes signed updates that were held back, tells the validators if it leaves or returns, sends
+        its request to join or its masking key, and starts the next training if one is due.
+
+        Returns:
+            Whether a record of this trainer changed the chain's state at once, so that the driver must step again.
+            This happens only in a simulation; a service learns of the change when it reads the next block.
+        """
+        # Most events change nothing. These three objects are immutable, so if they are the same objects as in the last
+        # call, there is nothing new to do.
+        state = self._state
+        last_state, last_role, last_duty = self._last_seen
+        if state is last_state and self._role is last_role and self._running_duty is last_duty:
+            return False
+        self._last_seen = (state, self._role, self._running_duty)
+
+        self._publish_released()
 
         # Most records of the log, such as votes on others' updates, change the state but not this trainer's duties.
-        inputs = (*rules.get_duty_inputs(self._role, state), self._current)
-        if inputs == self._last_inputs:
+        duty_inputs = (*rules.get_duty_inputs(self._role, state), self._running_duty)
+        if duty_inputs == self._last_inputs:
             return False
-        self._last_inputs = inputs
+        self._last_inputs = duty_inputs
 
+        # An honest trainer is always willing to train. In an experiment, a trainer may skip trainings.
         duties = self._get_duties()
         is_willing = all(self._spec.maker.wants(duty) for duty in duties if isinstance(duty, Train))
         if is_willing:
@@ -318,41 +327,53 @@ class TrainerNode:
         for duty in duties:
             if isinstance(duty, Publish) and isinstance(duty.message, Join | MaskingKey):
                 record = encode_record(sign(duty.message, self._spec.identity))
-                if self._environment.follower.publish(record):
-                    return True
+                has_state_changed = self._environment.follower.publish(record)
+                if has_state_changed:
+                    return True  # the remaining duties belong to the old state
             if isinstance(duty, Train) and not self.has_finished and self._may_start(duty):
                 self._start(duty)
         return False
 
     def announce(self, status: Status) -> None:
-        """Tell the validators that this trainer leaves or is present, unless it is not a member or has just said so."""
+        """Tell the validators that this trainer leaves or is present.
+
+        Nothing is sent if the trainer is not a member of the chain, or has already announced this status since the
+        newest block. A trainer whose script has finished always announces ``FINISHED``.
+        """
         state = self._state
         entry = state.core.trainers.get(self._role.key)
-        last = self._presence
+        previous = self._last_presence
         status = Status.FINISHED if self.has_finished else status
-        if entry is None or (last is not None and (last.height, last.status) == (state.height, status)):
+        is_repetition = previous is not None and (previous.height, previous.status) == (state.height, status)
+        if entry is None or is_repetition:
             return
 
-        last_number = self._spec.started_ms if last is None else last.number
-        number = 1 + max(entry.presence_number, last_number)
-        self._presence = Presence(state.chain, self._role.key, state.height, number, status)
-        self._environment.follower.publish(encode_record(sign(self._presence, self._spec.identity)))
+        # The record's number must exceed all that this trainer has used, also before a restart.
+        previous_number = self._spec.started_ms if previous is None else previous.number
+        number = 1 + max(entry.presence_number, previous_number)
+        self._last_presence = Presence(state.chain, self._role.key, state.height, number, status)
+        self._environment.follower.publish(encode_record(sign(self._last_presence, self._spec.identity)))
 
     def _correct_status(self) -> None:
-        """Leave if the round would wait in vain, and return if the chain no longer expects this trainer."""
+        """Announce a new status if the trainer's entry in the chain's state no longer fits what the trainer can do.
+
+        The trainer leaves if its script has finished, its privacy budget is spent or its training has diverged, so that
+        the round does not wait for it. It returns if it can train, but the chain no longer expects it (SYNC-26).
+        """
         state = self._state
         entry = state.core.trainers.get(self._role.key)
         if entry is None:
             return
 
-        maximum = self._context.max_updates
-        has_published = self._role.signed[0] >= state.height
+        max_updates = self._context.max_updates
+        last_signed_base, _ = self._role.signed
+        has_published = last_signed_base >= state.height
         if self.has_finished:
             if not entry.status.has_left:
                 self.announce(Status.FINISHED)
-        elif maximum is not None and max(self._role.updates, entry.updates) >= maximum:
-            # A service returns when it starts, which the newest block does not show yet.
-            has_returned = self._presence is not None and self._presence.status is Status.PRESENT
+        elif max_updates is not None and max(self._role.updates, entry.updates) >= max_updates:
+            # A restarted service announces that it is present, even if the newest block shows that it has left.
+            has_returned = self._last_presence is not None and self._last_presence.status is Status.PRESENT
             if not has_published and (has_returned or not entry.status.has_left):
                 self.announce(Status.BUDGET_SPENT)
         elif self.has_diverged and not has_published:
@@ -369,45 +390,47 @@ class TrainerNode:
         if not self._spec.maker.wants(duty) or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
 
-        current = self._current
-        return current is None or not rules.is_of_use(self._role, self._state, current.base_height)
+        running_duty = self._running_duty
+        return running_duty is None or not rules.is_of_use(self._role, self._state, running_duty.base_height)
 
     def _start(self, duty: Train) -> None:
         """Start a training on a worker. If another one is running, its result will be ignored."""
-        if self._current is not None and self._current.k == 0:
-            self._on_abandoned(self._current.base_height)
-        self._current = duty
+        # ``k`` numbers a trainer's updates from one base, so 0 is the first.
+        if self._running_duty is not None and self._running_duty.k == 0:
+            self._on_abandoned(self._running_duty.base_height)
+        self._running_duty = duty
 
         if duty.k == 0:  # updates from one base are cumulative, so all of them start with the same residual
             self._choose_residual()
         state = self._state
         training = self._spec.maker.prepare(self._build_training(duty, state))
 
-        def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:
+        def sign_on_worker(base: Vector, trained: TrainedUpdate) -> LocalResult:
             return self._sign(duty, state, training, base, trained)
 
-        def done(result: LocalResult | None) -> None:
-            self._take_result(duty, result or _NOTHING)
+        def publish_on_loop(result: LocalResult | None) -> None:
+            self._take_result(duty, result or _NO_UPDATE)
 
         def train_alone() -> LocalResult | None:
-            return train_batch(self._context.engine, [training], [finish])[0]
+            return train_batch(self._context.engine, [training], [sign_on_worker])[0]
 
         with self._trace_training(duty):
             if self._add_training is not None:
-                self._add_training(training, finish, done)
+                self._add_training(training, sign_on_worker, publish_on_loop)
             else:
                 durations = self._environment.durations
                 duration_ms = durations.draw(durations.train_ms, self._role.key.hex(), duty.base_height, duty.k)
-                self._environment.clock.submit("train", train_alone, duration_ms, done)
+                self._environment.clock.submit("train", train_alone, duration_ms, publish_on_loop)
 
     def _build_training(self, duty: Train, state: ChainState) -> Training:
+        """Return all inputs of the training that ``duty`` asks for, so that a worker needs nothing of this node."""
         context = self._context
         spec = self._spec
 
         # The first update starts from the base. A further one of the same base continues the last training.
         start = None
-        if duty.k > 0 and self._local is not None and self._local.base_height == duty.base_height:
-            start = self._local.vector
+        if duty.k > 0 and self._local_model is not None and self._local_model.base_height == duty.base_height:
+            start = self._local_model.vector
 
         first_round = get_protection(state.params).first_training_round
         noise_key = context.noise_key or spec.identity
@@ -427,20 +450,24 @@ class TrainerNode:
         )
 
     def _remember(self, header: UpdateHeader) -> None:
+        """Record that the trainer signed this header, and forget the headers of older bases."""
         self._role = rules.on_published(self._role, header)
 
         last_base, _ = self._role.signed
-        headers = [*self._newest.values(), header]
-        self._newest = {each.k: each for each in headers if each.base_height == last_base}
+        headers = [*self._last_headers.values(), header]
+        self._last_headers = {signed.k: signed for signed in headers if signed.base_height == last_base}
 
     def _choose_residual(self) -> None:
-        """Choose the residual for the updates from a new base, and delete all others."""
+        """Choose the residual that is added to the updates from a new base, and delete all other residuals.
+
+        A residual is what the codec left out of an earlier update (AGG-15).
+        """
         self._load_residual = load_nothing
-        if self._residuals is None or not self._newest:
+        if self._residuals is None or not self._last_headers:
             return
 
-        chosen = rules.choose_residual(self._state, [self._newest[k] for k in sorted(self._newest)])
-        self._chosen = chosen
+        chosen = rules.choose_residual(self._state, [self._last_headers[k] for k in sorted(self._last_headers)])
+        self._residual_header = chosen
         if chosen is None:
             self._residuals.keep_only(frozenset())
         else:
@@ -455,7 +482,7 @@ class TrainerNode:
         if residual is not None and len(residual) == self._context.engine.coding.layout.size:
             return residual
 
-        if header is self._chosen:  # otherwise this training was abandoned
+        if header is self._residual_header:  # otherwise this training was abandoned
             logger.warning(
                 "%s lacks the residual of its update from base %d, so that part of its training is lost.",
                 self._state.get_name(self._spec.identity.public_key),
@@ -476,23 +503,36 @@ class TrainerNode:
     def _sign(
         self, duty: Train, state: ChainState, training: Training, base: Vector, trained: TrainedUpdate
     ) -> LocalResult:
-        """Build and sign the payload. This runs on a worker thread and therefore reads only immutable data."""
+        """Turn a finished training into a signed update: mask or encrypt it if required, sign it, store its residual.
+
+        This runs on a worker thread and therefore reads only immutable data.
+
+        Args:
+            duty: The base and the number of the update.
+            state: The chain's state when the training started.
+            training: What was trained.
+            base: The certified model on which the update is based.
+            trained: The result of the training.
+
+        Returns:
+            The signed payload and what the next training continues from, or ``_NO_UPDATE`` if there is no update.
+        """
         spec = self._spec
         context = self._context
-        made = spec.maker.make(duty, training, base, trained)
-        if made is None:
-            return _NOTHING
+        update = spec.maker.make(duty, training, base, trained)
+        if update is None:
+            return _NO_UPDATE
 
-        masked = self._mask(made, state)
+        masked = self._mask(update, state)
         if masked is not None:
-            made = EncodedUpdate(masked.chunks, 0, None)
+            update = EncodedUpdate(masked.chunks, norm=0, residual=None)
 
-        chunks: Sequence[bytes] = made.chunks
+        chunks: Sequence[bytes] = update.chunks
         if not context.engine.coding.is_open:
             update_context = build_context(state.chain, spec.identity.public_key, duty.base_height, duty.k)
             chunks = encrypt_chunks(chunks, spec.identity, update_context, get_recipients(state, duty.base_height))
 
-        digests = made.digests or tuple(for_each(chunks, chunk_digest))
+        digests = update.digests or tuple(for_each(chunks, chunk_digest))
         header = UpdateHeader(
             chain=state.chain,
             trainer=spec.identity.public_key,
@@ -500,7 +540,7 @@ class TrainerNode:
             k=duty.k,
             num_examples=spec.maker.count_examples(trained.examples or len(spec.shard)),
             codec=state.params.codec,
-            norm=made.norm,
+            norm=update.norm,
             payload_root=merkle_root(digests),
             num_chunks=len(chunks),
             size_bytes=sum(map(len, chunks)),
@@ -510,32 +550,32 @@ class TrainerNode:
         )
         payload = Payload(sign(header, spec.identity), chunks, digests)
 
-        self._store_residual(payload.header, made.residual)  # before the update is sent (AGG-15)
+        self._store_residual(payload.header, update.residual)  # before the update is sent (AGG-15)
         mark("signed", duty.base_height + 1)
         if context.on_signed is not None:
-            payload = context.on_signed(payload, made)
+            payload = context.on_signed(payload, update)
 
         vector = None
         if training.continues and trained.vector is not None:
             vector = context.hold(trained.vector)
         return LocalResult(payload, vector, trained.state, clipped=0 if masked is None else masked.clipped)
 
-    def _mask(self, made: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
+    def _mask(self, update: EncodedUpdate, state: ChainState) -> MaskedUpdate | None:
         """Mask an update from the head of ``state``, if the chain has secure aggregation. A worker thread runs this."""
         coding = self._context.engine.coding.masked
         if coding is None:
             return None
-        if self._masking is None or state.core.cohort is None:
+        if self._masking_key is None or state.core.cohort is None:
             raise LocalProtocolError("MASK-5", "a masking key and a cohort", "a trainer that lacks one")
 
-        party = Party(self._spec.identity.public_key, self._masking, state.head_digest, state.core.cohort)
-        return mask_update(coding, decode_floats(memoryview(made.chunks[0])), party, state.quorum)
+        party = Party(self._spec.identity.public_key, self._masking_key, state.head_digest, state.core.cohort)
+        return mask_update(coding, decode_floats(memoryview(update.chunks[0])), party, state.quorum)
 
     def _take_result(self, duty: Train, result: LocalResult) -> None:
         """Publish the update of a training that has ended, or leave if it gave none."""
-        if duty is not self._current:  # the training was abandoned
+        if duty is not self._running_duty:  # the training was abandoned
             return
-        self._current = None
+        self._running_duty = None
         self._on_trained()
 
         if result.payload is None:
@@ -548,7 +588,7 @@ class TrainerNode:
 
         if self._context.states is not None:
             self._context.states.write(self._spec.index, duty.base_height + 1, duty.k, result.state)
-        self._local = None if result.vector is None else _LocalModel(duty.base_height, result.vector)
+        self._local_model = None if result.vector is None else _LocalModel(duty.base_height, result.vector)
         self._remember(result.payload.header)
 
         if result.clipped:
@@ -562,11 +602,12 @@ class TrainerNode:
                 duty.base_height + 1,
             )
 
-        self._held.append(result.payload)
-        self._publish_held()
+        self._unreleased.append(result.payload)
+        self._publish_released()
 
-    def _publish_held(self) -> None:
-        for payload in list(self._held):
+    def _publish_released(self) -> None:
+        """Publish the signed updates that the maker releases. Only in experiments does a maker hold any back."""
+        for payload in list(self._unreleased):
             if self._spec.maker.releases(payload.header, self._state):
-                self._held.remove(payload)
+                self._unreleased.remove(payload)
                 self._publish(payload)

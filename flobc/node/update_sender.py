@@ -155,7 +155,7 @@ class UpdateSender:
                 continue
 
             record = upload.take()
-            if record is None:
+            if record is None:  # the upload has no more records, so mark its end
                 self._in_flight.append(_InFlight(upload, record=None, answer=None, since_s=time.monotonic()))
                 return
 
@@ -168,7 +168,11 @@ class UpdateSender:
             self._in_flight_bytes += len(record.value)
 
     def _await_oldest(self) -> None:
-        """Wait a moment for the oldest record's acknowledgement. If the record has failed, raise its error."""
+        """Wait a moment for the oldest record's acknowledgement, and adapt the window to how long that took.
+
+        If the oldest entry marks the end of an upload, the upload is reported as finished instead. If the record has
+        failed, its error is raised.
+        """
         oldest = self._in_flight[0]
         if oldest.record is None or oldest.answer is None:  # the end of an upload
             self._in_flight.popleft()
@@ -179,27 +183,30 @@ class UpdateSender:
 
         if not wait([oldest.answer], _POLL_S).done:
             return
-        oldest.answer.result()
+        oldest.answer.result()  # raises the record's error
         self._in_flight.popleft()
 
         size_bytes = len(oldest.record.value)
         if time.monotonic() - oldest.since_s > SLOW_S:
             self._window_bytes = max(FIRST_WINDOW_BYTES, self._window_bytes // 2)
-        elif self._in_flight_bytes >= self._window_bytes:  # a window that was not filled has proved nothing
+        elif self._in_flight_bytes >= self._window_bytes:  # only a full window shows that the link can take more
             self._window_bytes = min(MAX_WINDOW_BYTES, self._window_bytes + size_bytes)
         self._in_flight_bytes -= size_bytes
 
     def _give_up(self, error: FlobcError) -> None:
-        """Return all unacknowledged records to their uploads, and tell their senders."""
+        """After an error, return all unacknowledged records to their uploads, and report these uploads as not sent.
+
+        The window starts small again. An error that no retry can fix also goes to ``on_failure``.
+        """
         logger.warning("an update could not be sent completely: %s", error)
         if not isinstance(error, TransientError):
             self._scheduler.post(partial(self._on_failure, error))
 
         while self._in_flight and self._in_flight[0].is_acknowledged:
             self._await_oldest()
-        for item in reversed(self._in_flight):
-            if item.record is not None:
-                item.upload.give_back(item.record)
+        for in_flight in reversed(self._in_flight):
+            if in_flight.record is not None:
+                in_flight.upload.give_back(in_flight.record)
 
         self._in_flight.clear()
         self._in_flight_bytes = 0

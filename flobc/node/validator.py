@@ -72,7 +72,7 @@ from flobc.protocol.roles.reading_key_duties import find_oldest_number
 T = TypeVar("T")
 
 FEW_VOTES = 64
-"""Fewer votes wait for the running scoring jobs. More are worth a record, and the jobs may never cease."""
+"""A batch of fewer votes waits for the running scoring jobs. A larger one is sent, because new jobs may keep coming."""
 RETRY_MS = 1_000
 """After this time, a job that lacked a model or payload is tried again."""
 
@@ -86,7 +86,7 @@ class _VotePlan(NamedTuple):
     lists: bool
 
 
-class _Closing(NamedTuple):
+class _ClosingPhase(NamedTuple):
     """A round's height and step, and the time from which its deadline is near."""
 
     height: int
@@ -124,9 +124,9 @@ class ValidatorNode:
         self._key = identity.public_key
 
         self._role = rules.build_role(self._state.genesis, self._key, seals.load(self._key))
-        self._masking = derive_masking_key(identity, environment.entropy)
-        self._set_masking(MaskingRole(self._masking.public_key))
-        self._oldest_key = 0
+        self._masking_key = derive_masking_key(identity, environment.entropy)
+        self._set_masking(MaskingRole(self._masking_key.public_key))
+        self._oldest_kept_key_number = 0
         if reading is not None:
             stored_keys = reading.keys.load()
             self._role = rules.on_reading_key(self._role, stored_keys[0].public_key if stored_keys else b"")
@@ -137,7 +137,7 @@ class ValidatorNode:
         self._stepped_state: ChainState | None = None
 
         self._round_opened_ms = self._clock.now_ms
-        self._closing = _Closing(height=0, step=0, from_ms=0)
+        self._closing = _ClosingPhase(height=0, step=0, from_ms=0)
         self._num_pending = 0
         self._full_list_ms = 0  # when another full list of updates entered the log
 
@@ -229,12 +229,15 @@ class ValidatorNode:
         elif isinstance(duty, Assess):
             self._start_assessment(duty)
         elif isinstance(duty, OpenBoxes):
-            self._start(("open", duty.masked.digest), lambda: self._open_boxes(duty), 1, self._on_shares)
+            job_key = ("open", duty.masked.digest)
+            self._start(job_key, work=lambda: self._open_boxes(duty), duration_ms=1, done=self._on_shares)
         elif isinstance(duty, Aggregate):
             self._start_aggregation(duty)
         elif isinstance(duty, ForgetUpdates):
-            # One job at a time, however many requests arrive: each reads all secrets and payloads.
-            self._start(("forget",), self._forget_updates, 0, lambda _: self._on_forgotten(duty.number))
+            # All requests share one key, so only one job runs at a time. Each job reads all secrets and payloads.
+            self._start(
+                ("forget",), work=self._forget_updates, duration_ms=0, done=lambda _: self._on_forgotten(duty.number)
+            )
         elif isinstance(duty, RunTimer):
             self._run_timer(duty)
         return False
@@ -270,13 +273,13 @@ class ValidatorNode:
         """Start as many scoring jobs as the scorer accepts. Updates that arrive later form the next batch."""
         scorer = self._scorer
         free_jobs = scorer.max_jobs - self._running["score"]
-        taken = list(itertools.islice(duties, free_jobs * scorer.batch_size))
-        self._role.updates.start_scoring(duty.update for duty in taken)
+        duties_to_start = list(itertools.islice(duties, free_jobs * scorer.batch_size))
+        self._role.updates.start_scoring(duty.update for duty in duties_to_start)
 
         elapsed_ms = self._clock.now_ms - self._round_opened_ms
         is_scored_alone = self._state.params.scoring.mode == "alone"
-        for first in range(0, len(taken), scorer.batch_size):
-            batch = taken[first : first + scorer.batch_size]
+        for batch_start in range(0, len(duties_to_start), scorer.batch_size):
+            batch = duties_to_start[batch_start : batch_start + scorer.batch_size]
             self._start(
                 ("score", *(duty.update for duty in batch)),
                 work=functools.partial(scorer.score, batch, elapsed_ms),
@@ -296,17 +299,17 @@ class ValidatorNode:
         """Start a job unless it is already running.
 
         Args:
-            key: The job's kind, followed by whatever tells it from other jobs of that kind.
-            work: Runs on a worker.
-            duration_ms: Its mean duration on a virtual clock.
-            done: Gets its result on the loop.
+            key: The job's kind, followed by the values that distinguish it from other jobs of that kind.
+            work: The computation, which runs on a worker thread.
+            duration_ms: The job's mean duration on a simulation's virtual clock.
+            done: Called on the loop with the result of ``work``.
             failed: Called instead if the job lacks a model or a payload. By default, the job is tried again later.
         """
         if key in self._busy:
             return
 
         kind = str(key[0])
-        height = self._state.height
+        height_at_start = self._state.height
         self._busy.add(key)
         self._running[kind] += 1
 
@@ -323,14 +326,14 @@ class ValidatorNode:
                 done(result)
                 return
 
-            if isinstance(result, NotFoundError) and self._state.height > height:
+            if isinstance(result, NotFoundError) and self._state.height > height_at_start:
                 # Normal after a restart, because all nodes delete what a past round needed.
-                logger.info("could not %s before block %d was certified: %s", kind, height + 1, result)
+                logger.info("could not %s before block %d was certified: %s", kind, height_at_start + 1, result)
             else:
                 logger.warning("%s", result)
 
             if failed is None:
-                self._put_off(key)
+                self._delay_retry(key)
             else:
                 failed()
 
@@ -342,14 +345,16 @@ class ValidatorNode:
         self._stepped_state = None
 
     def _run_timer(self, duty: RunTimer) -> None:
+        """Start the timer for one step of a round, unless it is running, and tell the role when it expires."""
         key = ("timer", duty.height, duty.step)
         if key in self._busy:
             return
         self._busy.add(key)
 
+        # Shortly before the deadline of the current step, ``_plan_votes`` sends all votes without waiting.
         if duty.step == self._state.core.step:
             margin_ms = min(self._follower.vote_delay_ms or 0, duty.duration_ms // 10)
-            self._closing = _Closing(duty.height, duty.step, self._clock.now_ms + duty.duration_ms - margin_ms)
+            self._closing = _ClosingPhase(duty.height, duty.step, self._clock.now_ms + duty.duration_ms - margin_ms)
 
         def expire() -> None:
             self._busy.discard(key)
@@ -361,17 +366,18 @@ class ValidatorNode:
         self._role = rules.on_evaluated(self._role, base)
 
     def _on_votes(self, batch: list[ScoreUpdate], votes: list[Vote | None]) -> None:
+        """Take the votes of a scoring job. Updates that got no vote (None) are scored again after a pause."""
         self._role = rules.on_scored(self._role, [vote for vote in votes if vote is not None], self._clock.now_ms)
 
-        missing = [duty.update for duty, vote in zip(batch, votes, strict=True) if vote is None]
-        if missing:
-            self._clock.call_later(RETRY_MS, lambda: self._score_again(missing))
+        unscored_updates = [duty.update for duty, vote in zip(batch, votes, strict=True) if vote is None]
+        if unscored_updates:
+            self._clock.call_later(RETRY_MS, lambda: self._score_again(unscored_updates))
 
     def _score_again(self, updates: list[bytes]) -> None:
         self._role.updates.score_again(updates)
         self.wake()
 
-    def _put_off(self, key: tuple[object, ...]) -> None:
+    def _delay_retry(self, key: tuple[object, ...]) -> None:
         """Mark a job as running for a while, so that it is not retried at once."""
         self._busy.add(key)
         self._clock.call_later(RETRY_MS, lambda: self._release(key))
@@ -384,11 +390,15 @@ class ValidatorNode:
         self._role = rules.on_assessed(self._role, height, number, measurement)
 
     def _open_boxes(self, duty: OpenBoxes) -> SeedShares:
-        headers = tuple(duty.masked.headers.values())
-        shares = build_seed_shares(duty, self._key, self._masking, self._scorer.read_boxes(headers))
+        """Decrypt this validator's shares of the trainers' masks, for secure aggregation. A worker thread runs this.
 
-        for header, item in zip(headers, shares.items, strict=True):
-            if not item:
+        Each masked update carries one encrypted *box* for each validator, with that validator's shares (MASK-7).
+        """
+        headers = tuple(duty.masked.headers.values())
+        shares = build_seed_shares(duty, self._key, self._masking_key, self._scorer.read_boxes(headers))
+
+        for header, share in zip(headers, shares.items, strict=True):
+            if not share:
                 name = self._state.get_name(header.trainer)
                 logger.warning("%s gave this validator false shares of its masks.", name)
         return shares
@@ -401,20 +411,26 @@ class ValidatorNode:
         self._role = rules.on_aggregated(self._role, height, result)
 
     def _publish(self, message: Record) -> bool:
-        """Sign and publish a record, unless one of its kind is on its way. Return whether the state changed."""
+        """Sign and publish a record, and return whether that changed the chain's state at once.
+
+        Nothing is sent while an earlier record of the same kind has not been read back from the log.
+        """
         trainer = message.trainer if isinstance(message, Presence) else b""
         if isinstance(message, VoteBatch):  # ``_plan_votes`` has checked that no batch is on its way
             mark("voted", self._state.core.height + 1)
         elif self._follower.is_waiting(type(message), trainer):
             return False
 
-        signed = self._sign(message)
-        if signed is None:
+        signed_record = self._sign(message)
+        if signed_record is None:
             return False
-        return self._follower.publish(encode_record(signed))
+        return self._follower.publish(encode_record(signed_record))
 
     def _sign(self, message: Record) -> Record | None:
-        """Return the record to send, or None if what must be stored before cannot be stored."""
+        """Return the record to send: signed by this validator, or unchanged if the record is not its own to sign.
+
+        A seal and a new reading key are stored on disk first. If that fails, this returns None, and nothing is sent.
+        """
         if isinstance(message, Seal):
             try:
                 return self._seal(message)
@@ -422,7 +438,7 @@ class ValidatorNode:
                 logger.error(
                     "Cannot store the seal of block %d (%s), so it is not sent; free disk space.", message.height, error
                 )
-                self._put_off(("seal", message.height))
+                self._delay_retry(("seal", message.height))
                 return None
 
         if isinstance(message, ReadingKey):
@@ -442,7 +458,10 @@ class ValidatorNode:
     def _plan_votes(self) -> _VotePlan:
         """Decide whether to send a batch of votes now, and whether it lists updates that the log lacks (ROUND-21).
 
-        One listing of an update is enough, so validators take turns: each lists only what those before it have not.
+        To *list* an update is to write its header to the log, together with the vote. One listing of an update is
+        enough, so validators take turns: each waits one more vote delay than the validator before it, and then lists
+        the updates that are still missing. ``updates.unlogged`` has this validator's votes that are not in the log
+        yet, and ``updates.unlisted`` those on updates that no validator has listed, each with its time.
         """
         role = self._role
         state = self._state
@@ -456,34 +475,40 @@ class ValidatorNode:
         if not updates.unlogged or self._follower.is_waiting(VoteBatch):
             return _VotePlan(may_vote=False, lists=False)
 
-        will_grow = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
+        more_votes_are_coming = self._running["score"] > 0 and len(updates.unlogged) < FEW_VOTES
         delay_ms = self._follower.vote_delay_ms
         if delay_ms is None:  # all validators get the same updates at once
-            return _VotePlan(may_vote=not will_grow and rules.are_votes_due(role, state), lists=True)
+            return _VotePlan(may_vote=not more_votes_are_coming and rules.are_votes_due(role, state), lists=True)
 
-        closing = self._closing
-        is_current_step = closing.height == state.core.height + 1 and closing.step == state.core.step
-        if is_current_step and self._has_passed(closing.from_ms):
+        # Shortly before the round's deadline, all votes are sent.
+        closing_phase = self._closing
+        is_current_step = closing_phase.height == state.core.height + 1 and closing_phase.step == state.core.step
+        if is_current_step and self._has_passed(closing_phase.from_ms):
             return _VotePlan(may_vote=True, lists=True)
 
+        # When this validator's turn has come, it lists the updates that the others have not listed.
         turn = rules.find_turn(state, self._key)
-        is_first = turn == 0
+        has_first_turn = turn == 0
         if updates.unlisted:
             oldest_unlisted_ms = next(iter(updates.unlisted.values()))
-            # After a full list, its sender may have more to send.
-            since_ms = max(oldest_unlisted_ms, 0 if is_first else self._full_list_ms)
+            # A list of the maximum length restarts the wait, because its sender may have more updates to list.
+            since_ms = max(oldest_unlisted_ms, 0 if has_first_turn else self._full_list_ms)
             if self._has_passed(since_ms + (turn + 1) * delay_ms):
                 return _VotePlan(may_vote=True, lists=True)
 
-        # If early updates stayed undecided, one dishonest validator's votes could choose the round's updates.
+        # No vote waits longer than two delays. If early updates stayed undecided, one dishonest validator's votes
+        # could choose the round's updates.
         oldest_vote_ms = next(iter(updates.unlogged.values()))
         if self._has_passed(oldest_vote_ms + 2 * delay_ms):
-            return _VotePlan(may_vote=True, lists=is_first)
+            return _VotePlan(may_vote=True, lists=has_first_turn)
 
-        return _VotePlan(may_vote=not will_grow and rules.are_votes_due(role, state, lists=is_first), lists=is_first)
+        return _VotePlan(
+            may_vote=not more_votes_are_coming and rules.are_votes_due(role, state, lists=has_first_turn),
+            lists=has_first_turn,
+        )
 
     def _has_passed(self, time_ms: int) -> bool:
-        """Return whether the clock has reached this time. If not, the duties are derived again when it has."""
+        """Return whether the clock has reached ``time_ms``. If not, set a timer that wakes the validator then."""
         left_ms = time_ms - self._clock.now_ms
         if left_ms <= 0:
             return True
@@ -495,15 +520,19 @@ class ValidatorNode:
         return False
 
     def _create_key(self, number: int) -> bytes:
+        """Create and store the reading key with this number, and return its public key.
+
+        Trainers encrypt their updates for a validator's reading key (PRIV-7).
+        """
         if self._reading is None:
             raise LocalProtocolError("PRIV-7", "a validator that stores reading keys", "one without a store")
 
-        announced = self._state.core.reading_keys.get(self._key, ())
-        if announced and announced[-1].key not in {key.public_key for key in self._reading.keys.load()}:
+        announced_keys = self._state.core.reading_keys.get(self._key, ())
+        if announced_keys and announced_keys[-1].key not in {key.public_key for key in self._reading.keys.load()}:
             logger.warning(
                 "The private reading key %d is lost, so this validator cannot vote on updates that started from the "
                 "newest block; it announces a new key for later blocks.",
-                announced[-1].number,
+                announced_keys[-1].number,
             )
 
         key = self._reading.keys.create(number)
@@ -513,33 +542,35 @@ class ValidatorNode:
     def _forget_updates(self) -> None:
         """Carry out the requests to forget updates, as far as no block can use these updates any more."""
         state = self._state
-        reading = self._reading
-        if reading is None:
+        reading_stores = self._reading
+        if reading_stores is None:
             return
 
-        settled = get_settled_before(state, self._key)
+        oldest_unsettled_base = get_settled_before(state, self._key)
         try:
-            reading.drop_keys(find_oldest_number(state, self._key))
-            reading.forget(lambda trainer, base: base < settled and is_forgotten(state, trainer, base))
+            reading_stores.drop_keys(find_oldest_number(state, self._key))
+            reading_stores.forget(
+                lambda trainer, base: base < oldest_unsettled_base and is_forgotten(state, trainer, base)
+            )
         except OSError as error:
             raise TransientError(f"Cannot forget updates ({error}); trying again.", RETRY_MS / 1000) from error
 
     def _on_forgotten(self, number: int) -> None:
         self._role = rules.on_forgotten(self._role, number)
 
-    def _drop_old_keys(self, oldest: int) -> None:
-        """Delete the private reading keys with lower numbers, unless that is already done or in progress."""
-        reading = self._reading
-        if reading is None or oldest <= self._oldest_key:
+    def _drop_old_keys(self, oldest_needed_number: int) -> None:
+        """Delete the private reading keys below ``oldest_needed_number`` on a worker, unless that has begun already."""
+        reading_stores = self._reading
+        if reading_stores is None or oldest_needed_number <= self._oldest_kept_key_number:
             return
 
         def drop() -> None:
             try:
-                reading.drop_keys(oldest)
+                reading_stores.drop_keys(oldest_needed_number)
             except OSError as error:
                 logger.error("Cannot delete old reading keys (%s); trying again with the next one.", error)
 
-        self._oldest_key = oldest
+        self._oldest_kept_key_number = oldest_needed_number
         self._clock.submit("drop keys", drop, 0, lambda _: None)
 
     def _seal(self, seal: Seal) -> Seal:

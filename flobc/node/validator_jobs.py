@@ -54,9 +54,9 @@ class LocalScorer:
             logger.info("A validator scores on a sample of %d of its %d examples.", len(self._shard), len(shard))
         self._references = References(engine, shard, self._shard)
 
-        self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
+        self._early_results: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[tuple[Evaluation, float]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
-        self._judged: ByteBoundedMemo[tuple[int, int]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
+        self._base_results: ByteBoundedMemo[tuple[int, int]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
         self._metric_failure = ""
         self._has_warned = False
 
@@ -65,16 +65,18 @@ class LocalScorer:
 
         ``score`` uses the result and does not decode the update. So this process must have encoded it.
         """
-        self._evaluated[update] = self._engine.evaluate_vectors([candidate], self._shard)[0]
-        if len(self._evaluated) > MAX_AHEAD:
-            self._evaluated.popitem(last=False)
+        self._early_results[update] = self._engine.evaluate_vectors([candidate], self._shard)[0]
+        if len(self._early_results) > MAX_AHEAD:
+            self._early_results.popitem(last=False)
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and metric of a certified model."""
         evaluation, metric = self._evaluate_model(duty.model, self._engine.get_model(duty.model))
 
-        # An untrained model may not define a metric, and a run refuses one that fits no data before its first block.
-        if self._metric_failure and math.isnan(metric) and duty.height and not self._has_warned:
+        # There is no warning for the first model, because a metric may be undefined for an untrained model. A run has
+        # already refused a metric that does not fit the data at all.
+        has_metric_failed = bool(self._metric_failure) and math.isnan(metric)
+        if has_metric_failed and duty.height > 0 and not self._has_warned:
             self._has_warned = True
             logger.warning("A validator reports only the loss of model %d. %s", duty.height, self._metric_failure)
 
@@ -82,12 +84,17 @@ class LocalScorer:
         return BaseEvaluation(duty.model, BaseReport(duty.height, loss, encode_metric(metric)))
 
     def _evaluate_model(self, digest: bytes, model: Vector) -> tuple[Evaluation, float]:
-        # With its running statistics, because a block must state what users get (JOINT-3).
-        # Never in a batch, which rounds differently: a resumed run must find the same loss without this cache.
-        # With the metric, because the model of a round's last pass is the next base, which then needs no evaluation.
-        return self._by_model.get(digest, lambda: self._measure(model))
+        """Return the evaluation and the chain's metric of a block's model, from the cache if possible.
 
-    def _measure(self, model: Vector) -> tuple[Evaluation, float]:
+        The model is evaluated with its running statistics, because a block must state what users get (JOINT-3). It is
+        never evaluated in a batch with others, which rounds differently: a resumed run must find the same loss without
+        this cache. The metric is always computed, because the model of a round's last pass becomes the next base, and
+        then needs no second evaluation.
+        """
+        return self._by_model.get(digest, lambda: self._evaluate_with_metric(model))
+
+    def _evaluate_with_metric(self, model: Vector) -> tuple[Evaluation, float]:
+        """Return a model's evaluation and the chain's metric. The metric is NaN if there is none, or if it fails."""
         task = self._engine.task
         metric = self._engine.genesis.metric
         if metric is not None:
@@ -100,8 +107,8 @@ class LocalScorer:
     def find_directions(self, duty: Assess) -> list[Vector]:
         """Return the directions with which a pass compares the updates."""
         scoring = duty.scoring
-        built = self._engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
-        return find_directions(self._engine, duty, self._references, built)
+        aggregated = self._engine.build_round(scoring.params, scoring.body, duty.parent, restart=scoring.restart)
+        return find_directions(self._engine, duty, self._references, aggregated)
 
     def assess(self, duty: Assess, cosines: list[list[float]] | None = None) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3). Workers may have computed its ``cosines``."""
@@ -126,46 +133,58 @@ class LocalScorer:
         scores = self._engine.score_by_plugin(
             duty.scoring.params, duty.scoring.body, duty.parent, examples=shard, evaluate=evaluate, train=train
         )
-        return Measurement(0, 0, scores, (0,) * len(scores))
+        # A plug-in gives only scores, so both losses and all novelties are 0.
+        return Measurement(parent=0, model=0, scores=scores, novelties=(0,) * len(scores))
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update, or None if its payload or its base is not available."""
         if duties and duties[0].scoring.mode == "alone":
             return self._score_alone(duties, elapsed_ms)
-        return [self._inspect(duty, elapsed_ms) for duty in duties]
+        return [self._vote_on_faults(duty, elapsed_ms) for duty in duties]
 
     def _score_alone(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
-        """Score each update by its candidate. All candidates are evaluated in one call."""
+        """Score each update by evaluating its *candidate*: the base model with only this update applied.
+
+        A faulty update gets a vote that names the fault. An update whose payload or base is missing gets None. All
+        candidates are evaluated in one call.
+        """
         votes: dict[bytes, Vote] = {}
-        evaluated: dict[bytes, tuple[int, int]] = {}
+        loss_and_accuracy: dict[bytes, tuple[int, int]] = {}
         candidates: dict[bytes, Vector] = {}
+
+        # Sort the updates: faulty, already evaluated by ``evaluate_ahead``, or still to be evaluated.
         for duty in duties:
             update = duty.update
-            ahead = self._evaluated.pop(update, None)
+            early_result = self._early_results.pop(update, None)
             if duty.exceeds_norm_bound:
                 votes[update] = rules.build_fault_vote(update, Fault.NORM_BOUND, elapsed_ms)
-            elif ahead is not None:
-                evaluated[update] = ahead
+            elif early_result is not None:
+                loss_and_accuracy[update] = early_result
             else:
                 with suppress(NotFoundError):  # the update then gets no vote, and is scored again later
-                    checked = self._engine.check(duty.base.model, update, duty.header, duty.recipients)
-                    if checked.candidate is None:  # ROUND-8
-                        votes[update] = rules.build_fault_vote(update, checked.fault, elapsed_ms)
+                    checked_payload = self._engine.check(duty.base.model, update, duty.header, duty.recipients)
+                    if checked_payload.candidate is None:  # ROUND-8
+                        votes[update] = rules.build_fault_vote(update, checked_payload.fault, elapsed_ms)
                     else:
-                        candidates[update] = checked.candidate
+                        candidates[update] = checked_payload.candidate
 
         if candidates:
             results = self._engine.evaluate_vectors(list(candidates.values()), self._shard)
-            evaluated.update(zip(candidates, results, strict=True))
+            loss_and_accuracy.update(zip(candidates, results, strict=True))
 
         for duty in duties:
-            if duty.update in evaluated:
-                score = compute_score(duty.scoring, duty.unit_loss, self._judge(duty), evaluated[duty.update])
+            if duty.update in loss_and_accuracy:
+                score = compute_score(
+                    duty.scoring, duty.unit_loss, self._evaluate_base(duty), loss_and_accuracy[duty.update]
+                )
                 votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
         return [votes.get(duty.update) for duty in duties]
 
-    def _judge(self, duty: ScoreUpdate) -> tuple[int, int]:
-        """Return loss and accuracy of a base as those of candidates are measured: without running statistics."""
+    def _evaluate_base(self, duty: ScoreUpdate) -> tuple[int, int]:
+        """Return the loss and the accuracy (in 1e-6) of an update's base model, with which its candidate is compared.
+
+        The base is measured like a candidate: without running statistics, such as those of batch normalisation.
+        """
         engine = self._engine
         base = duty.base
         has_statistics = engine.coding.layout.trained != engine.coding.layout.size
@@ -178,12 +197,12 @@ class LocalScorer:
                 return engine.evaluate_vectors([model], self._shard)[0]
             return to_micros(self._evaluate_model(base.model, model)[0])
 
-        loss, accuracy = self._judged.get(base.model, judge)
+        loss, accuracy = self._base_results.get(base.model, judge)
         if duty.scoring.metric == "accuracy" and accuracy == NO_METRIC:
             raise UsageError("The task has no accuracy by which to score updates; use --scoring alone:metric=loss.")
         return loss, accuracy
 
-    def _inspect(self, duty: ScoreUpdate, elapsed_ms: int) -> Vote | None:
+    def _vote_on_faults(self, duty: ScoreUpdate, elapsed_ms: int) -> Vote | None:
         """Vote only on whether an update has an objective fault (ROUND-8)."""
         try:
             fault = self._engine.find_fault(duty.update, duty.header, duty.recipients)
@@ -191,7 +210,7 @@ class LocalScorer:
             return None
 
         if fault is Fault.NONE:
-            return rules.build_score_vote(duty.update, 0, elapsed_ms)
+            return rules.build_score_vote(duty.update, 0, elapsed_ms)  # the score 0 only says that there is no fault
         return rules.build_fault_vote(duty.update, fault, elapsed_ms)
 
     def read_boxes(self, headers: Sequence[UpdateHeader]) -> list[bytes]:

@@ -21,26 +21,26 @@ from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import OptimizerState, UpdateHeader
 from flobc.protocol.params import RULES
 
-_SIZE = 64
-_UPDATES = 8
+_MODEL_SIZE = 64
+_NUM_UPDATES = 8
 """Enough for a robust rule to run instead of the weighted mean that replaces it (AGG-26)."""
-_WEIGHT = (1 << 20) // _UPDATES
+_WEIGHT = (1 << 20) // _NUM_UPDATES
 
 
 def warm_up_trainer(genesis: Genesis) -> None:
     """Compile the kernels that encode an update and apply a step."""
-    tiny, model = _shrink(genesis)
-    build_step_coding(tiny).apply(model, b"".join(_encode(tiny, model).chunks))
+    tiny_genesis, model = _shrink(genesis)
+    build_step_coding(tiny_genesis).apply(model, b"".join(_encode(tiny_genesis, model).chunks))
 
 
 def warm_up_validator(genesis: Genesis) -> None:
     """Compile the kernels that check, score and aggregate updates under the params of the genesis."""
-    tiny, model = _shrink(genesis)
-    params = tiny.params
-    engine = UpdateEngine(tiny)
+    tiny_genesis, model = _shrink(genesis)
+    params = tiny_genesis.params
+    engine = UpdateEngine(tiny_genesis)
 
-    encoded = _encode(tiny, model)
-    chunks = encoded.chunks
+    encoded_update = _encode(tiny_genesis, model)
+    chunks = encoded_update.chunks
     header = UpdateHeader(
         chain=bytes(32),
         trainer=bytes(32),
@@ -48,7 +48,7 @@ def warm_up_validator(genesis: Genesis) -> None:
         k=0,
         num_examples=1,
         codec=params.codec,
-        norm=encoded.norm,
+        norm=encoded_update.norm,
         payload_root=bytes(32),
         num_chunks=len(chunks),
         size_bytes=len(chunks[0]),
@@ -62,19 +62,19 @@ def warm_up_validator(genesis: Genesis) -> None:
 
     if params.aggregation.rule not in RULES:  # a plug-in has no kernels, and need not work with this model
         params = replace(params, aggregation=replace(params.aggregation, rule="weighted_mean"))
-    inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
+    inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_NUM_UPDATES)]
     engine.aggregate(params, inputs, model, OptimizerState(), Sources(read=lambda *_: chunks, load=lambda _: model))
 
 
 def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:
     """Return the genesis with a tiny model, and such a model."""
-    spec = ModelSpec((TensorSpec("weight", (_SIZE,), "float32", "train"),), _SIZE, genesis.model.chunk_size)
-    model = np.zeros(_SIZE, np.float32)
+    spec = ModelSpec((TensorSpec("weight", (_MODEL_SIZE,), "float32", "train"),), _MODEL_SIZE, genesis.model.chunk_size)
+    model = np.zeros(_MODEL_SIZE, np.float32)
     model.flags.writeable = False  # like a stored model; numba compiles separately for such arrays
-    # A masked sum needs no kernel, and its step the same ones as any other.
+    # Secure aggregation is switched off: a masked sum uses no kernel, and its step uses the same kernels as any other.
     return replace(genesis, model=spec, params=replace(genesis.params, secure_aggregation=False)), model
 
 
 def _encode(genesis: Genesis, model: Vector) -> EncodedUpdate:
-    trained = np.full(_SIZE, 0.01, np.float32)
+    trained = np.full(_MODEL_SIZE, 0.01, np.float32)
     return make_update(UpdateCoding(genesis), model, trained, subtracted=model, residual=None, candidate=None)

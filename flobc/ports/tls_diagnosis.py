@@ -9,7 +9,7 @@ from collections.abc import Callable
 CONNECT_S = 5.0
 ANSWER_S = 3.0
 """How long a server may take to reject our certificate. If it accepts the certificate, it sends nothing."""
-_OURS_REFUSED = ("CERTIFICATE", "UNKNOWN_CA", "HANDSHAKE_FAILURE", "ACCESS_DENIED", "DECRYPT_ERROR")
+_CERTIFICATE_REFUSAL_ALERTS = ("CERTIFICATE", "UNKNOWN_CA", "HANDSHAKE_FAILURE", "ACCESS_DENIED", "DECRYPT_ERROR")
 """TLS alerts which mean that the server rejected our certificate.
 
 Other alerts may be temporary errors of the server.
@@ -46,8 +46,11 @@ def ask_for_expiry(
     """
     host = server_name or _get_host(address)
     try:
-        with connect(address.strip()) as plain, context.wrap_socket(plain, server_hostname=host) as secured:
-            certificate = secured.getpeercert() or {}
+        with (
+            connect(address.strip()) as tcp_socket,
+            context.wrap_socket(tcp_socket, server_hostname=host) as tls_socket,
+        ):
+            certificate = tls_socket.getpeercert() or {}
             return ssl.cert_time_to_seconds(str(certificate.get("notAfter")))
     except (OSError, ValueError):
         return None
@@ -73,15 +76,18 @@ def ask_for_refusal(
     """
     host = _get_host(address)
     try:
-        with connect(address.strip()) as plain, context.wrap_socket(plain, server_hostname=host) as secured:
+        with (
+            connect(address.strip()) as tcp_socket,
+            context.wrap_socket(tcp_socket, server_hostname=host) as tls_socket,
+        ):
             # With TLS 1.3, a server checks our certificate only after our half of the handshake. Its answer would
             # be lost if we sent anything in the meantime.
-            secured.settimeout(ANSWER_S)
-            secured.recv(1)
+            tls_socket.settimeout(ANSWER_S)
+            tls_socket.recv(1)
     except ssl.SSLCertVerificationError as error:
         return f"its certificate is not trusted: {error.verify_message}"
     except ssl.SSLError as error:
-        if any(word in str(error.reason) for word in _OURS_REFUSED):
+        if any(word in str(error.reason) for word in _CERTIFICATE_REFUSAL_ALERTS):
             return f"it rejects our certificate: {error.reason}"
     except (OSError, ValueError):
         pass

@@ -85,8 +85,8 @@ class TrustGauges:
         self._trainers: dict[bytes, str] = {}
         self._accounts: deque[list[tuple[bytes, Account]]] = deque(maxlen=CONTRIBUTION_BLOCKS)
         self._rounds = RecentRounds()
-        self._expected: set[bytes] = set()
-        self._shown: dict[str, set[str]] = {}
+        self._expected_trainers: set[bytes] = set()
+        self._names_by_metric: dict[str, set[str]] = {}
 
     def on_reports(self, reports: dict[bytes, BaseReport], metric: str) -> None:
         """Record the loss and the chain's ``metric`` that each validator reports for the newest model."""
@@ -112,7 +112,7 @@ class TrustGauges:
         if decisions and has_scores(state.genesis):
             scores = sorted(decision.score for decision in decisions)
             self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
-        self._set_tops("flobc_weight_top_share_ratio", compute_shares(decision.share for decision in decisions))
+        self._set_top_shares("flobc_weight_top_share_ratio", compute_shares(decision.share for decision in decisions))
 
         self._set_trust(state)
         self._set_recent_rounds(state)
@@ -122,6 +122,7 @@ class TrustGauges:
             self._count(state.head)
 
     def _set_model_quality(self, state: ChainState) -> None:
+        """Set the loss and the chain's metric that the newest block states for its model."""
         header = state.head.header
         if header.configured_at != self._configured_at:
             # Other validators have other data, so their loss starts a new series.
@@ -136,58 +137,60 @@ class TrustGauges:
             self._meter.set("flobc_model_metric", header.metric / SCORE_ONE, metric=state.genesis.metric_name)
 
     def _set_trust(self, state: ChainState) -> None:
-        by_trainer = compute_trust_shares(state.params.trust, state.core.trust)
-        shares = sorted(by_trainer.values())
+        """Set the metrics of how trust is distributed, and each labelled trainer's trust and spent privacy budget."""
+        share_by_trainer = compute_trust_shares(state.params.trust, state.core.trust)
+        shares = sorted(share_by_trainer.values())
         if not shares:
             return
 
         self._set_quantiles("flobc_trust_share_ratio", shares)
-        self._set_tops("flobc_trust_top_share_ratio", shares)
+        self._set_top_shares("flobc_trust_top_share_ratio", shares)
         self._meter.set("flobc_trust_gini_ratio", compute_gini(shares))
 
-        for key, share in by_trainer.items():
-            name = self._name(key)
+        for key, share in share_by_trainer.items():
+            name = self._get_label(key)
             if name != OTHER:
                 self._meter.set("flobc_trainer_trust_share_ratio", share, trainer=name)
         for key, epsilon in compute_spending(state).items():
-            name = self._name(key)
+            name = self._get_label(key)
             if name != OTHER:
                 self._meter.set("flobc_trainer_epsilon", epsilon, trainer=name)
 
     def _set_recent_rounds(self, state: ChainState) -> None:
-        self._rounds.add(state.head, self._expected)
+        """Add the newest block to the recent rounds, and set each trainer's weight, arrival time and lag in them."""
+        self._rounds.add(state.head, self._expected_trainers)
         # Rounds stop waiting for a trainer that is always too slow, but it has not left, so it is still late.
         absences = compute_attendance(state.params, state.core).absences
         too_slow = (absence.trainer for absence in absences if absence.cause in ("deadline", "unknown"))
-        self._expected = {*state.round_view.active, *too_slow}
+        self._expected_trainers = {*state.round_view.active, *too_slow}
 
         self._set_by_trainer("flobc_trainer_weight_ratio", self._rounds.compute_weights())
         self._set_by_trainer("flobc_trainer_arrival_seconds", self._rounds.compute_arrivals_s())
         self._set_by_trainer("flobc_trainer_lag_rounds", self._rounds.compute_lags())
 
     def _set_by_trainer(self, metric: str, values: Mapping[bytes, float]) -> None:
-        """Set a gauge for exactly these trainers, so that the line of one that has left ends."""
-        named = {self._name(key): value for key, value in values.items()}
-        named.pop(OTHER, None)
+        """Set a gauge for exactly the trainers in ``values``. The time series of all other trainers are removed."""
+        value_by_name = {self._get_label(key): value for key, value in values.items()}
+        value_by_name.pop(OTHER, None)
 
-        if self._shown.get(metric, set()) - named.keys():
+        if self._names_by_metric.get(metric, set()) - value_by_name.keys():
             self._meter.clear(metric)
-        self._shown[metric] = set(named)
-        for name, value in named.items():
+        self._names_by_metric[metric] = set(value_by_name)
+        for name, value in value_by_name.items():
             self._meter.set(metric, value, trainer=name)
 
     def _set_contributions(self, state: ChainState) -> None:
         estimates = estimate_block(state.head)
-        self._accounts.append([(key, account) for key, account in estimates if self._name(key) != OTHER])
+        self._accounts.append([(key, account) for key, account in estimates if self._get_label(key) != OTHER])
 
         totals = ContributionTotals(state.genesis)
         totals.add(itertools.chain.from_iterable(self._accounts))
-        values = {item.trainer: item.value for item in totals.rank()}
+        values = {contribution.trainer: contribution.value for contribution in totals.rank()}
         for key, name in self._trainers.items():
             self._meter.set("flobc_trainer_contribution", values.get(key, 0.0), trainer=name)
 
     def _count(self, block: Block) -> None:
-        counts = Counter((self._name(item.trainer), name_outcome(item)) for item in block.body.decisions)
+        counts = Counter((self._get_label(item.trainer), name_outcome(item)) for item in block.body.decisions)
         for (name, outcome), count in counts.items():
             self._meter.add("flobc_trainer_updates_total", count, trainer=name, outcome=outcome)
             # This is rare, and ``increase()`` would miss the first one if the counter did not start at 0.
@@ -195,11 +198,11 @@ class TrustGauges:
 
     def _add_labels(self, state: ChainState) -> None:
         """Give new trainers their own series, until there are ``MAX_TRAINERS``."""
-        free = MAX_TRAINERS - len(self._trainers)
-        new = (key for key in state.core.trainers if key not in self._trainers)
-        self._trainers |= {key: state.get_name(key) for key in itertools.islice(new, free)}
+        num_free_labels = MAX_TRAINERS - len(self._trainers)
+        new_trainers = (key for key in state.core.trainers if key not in self._trainers)
+        self._trainers |= {key: state.get_name(key) for key in itertools.islice(new_trainers, num_free_labels)}
 
-    def _name(self, key: bytes) -> str:
+    def _get_label(self, key: bytes) -> str:
         """Return a trainer's label for metrics: its name, unless it shares a label with all later trainers."""
         return self._trainers.get(key, OTHER)
 
@@ -207,7 +210,7 @@ class TrustGauges:
         for quantile in QUANTILES:
             self._meter.set(name, get_quantile(ordered, quantile), quantile=f"{quantile:g}")
 
-    def _set_tops(self, name: str, shares: Sequence[float]) -> None:
+    def _set_top_shares(self, name: str, shares: Sequence[float]) -> None:
         """Set the sum of the largest 1, 3 and 10 of these shares, which are in ascending order."""
         if not shares:
             return
@@ -228,7 +231,10 @@ def get_quantile(ordered: Sequence[float], quantile: float) -> float:
 
 
 def compute_gini(ordered: Sequence[float]) -> float:
-    """Return the Gini coefficient of shares in ascending order: 0 if all are equal, near 1 if one trainer has all."""
+    """Return the Gini coefficient of shares in ascending order: 0 if all are equal, near 1 if one trainer has all.
+
+    For the shares x_1 <= ... <= x_n with the sum S, it is (2 * sum(i * x_i) - (n + 1) * S) / (n * S).
+    """
     count = len(ordered)
     weighted = sum(index * share for index, share in enumerate(ordered, 1))
     return max(0.0, (2 * weighted - (count + 1) * sum(ordered)) / (count * sum(ordered)))
@@ -275,7 +281,7 @@ def describe_rounds(meter: Meter, state: ChainState) -> None:
     meter.set("flobc_quorum", state.quorum)
 
 
-def count_fetched(meter: Meter) -> Callable[[str, int], None]:
+def build_fetch_counter(meter: Meter) -> Callable[[str, int], None]:
     """Return a function that counts the bytes of a ``step`` or a ``model`` from another node."""
     for form in ("step", "model"):
         meter.add("flobc_model_received_bytes_total", 0, form=form)
@@ -288,7 +294,7 @@ def note_height(meter: Meter, height: int) -> None:
     meter.set("flobc_last_block_timestamp_seconds", time.time())
 
 
-def announce_chain(meter: Meter, genesis: Genesis, height: int) -> None:
+def set_initial_chain_metrics(meter: Meter, genesis: Genesis, height: int) -> None:
     """Describe the chain and its last known block before the log can be read.
 
     A service that waits for Kafka or Redis would otherwise export no block, and so the alert ChainStalled would be
@@ -382,7 +388,9 @@ class ChainMetrics:
         self._description_key: tuple[int, int] | None = None
         self._validator_names: dict[bytes, str] = {}
         self._trust_gauges = TrustGauges(meter, self._validator_names)
-        self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)  # the validators of each recent round
+        self._heard_by_round: deque[set[bytes]] = deque(
+            [set()], maxlen=HEARD_ROUNDS
+        )  # the validators of each recent round
         self._stage_started_s: float | None = None
         self._last_block_s: float | None = None
 
@@ -409,7 +417,7 @@ class ChainMetrics:
         if is_reconfigured:
             self._validator_names |= build_validator_names(state)
             for name in ("flobc_validator_loss", "flobc_validator_metric"):
-                self._meter.clear(name)  # those of validators that have left would stay forever
+                self._meter.clear(name)  # or the series of validators that have left would stay forever
             for key in state.validators:
                 self._meter.add("flobc_ready_mismatches_total", 0, validator=self._validator_names[key])
 
@@ -431,50 +439,56 @@ class ChainMetrics:
 
     def on_record(self, step: Step) -> None:
         """Update metrics after a record that changed the chain's state. Ignore records that are read again."""
-        before = step.before
-        after = step.after
+        state_before = step.before
+        state_after = step.after
         has_block = step.committed is not None
         first_unread_height = self._newest_height + 1 if has_block else self._newest_height
-        if after.height < first_unread_height:
+        if state_after.height < first_unread_height:
             return
 
         if has_block or step.is_recovery:
-            self._describe(after)
+            self._describe(state_after)
         if step.is_recovery:
-            self._meter.set("flobc_log_recovered_height", after.height + 1)
-        if has_block or after.core.approvals is not before.core.approvals:
-            self._meter.set("flobc_validators_unconfirmed", len(list_unconfirmed(after)))
-        if after.core.reports is not before.core.reports:
-            self._trust_gauges.on_reports(after.core.reports, after.genesis.metric_name)
+            self._meter.set("flobc_log_recovered_height", state_after.height + 1)
+        if has_block or state_after.core.approvals is not state_before.core.approvals:
+            self._meter.set("flobc_validators_unconfirmed", len(list_unconfirmed(state_after)))
+        if state_after.core.reports is not state_before.core.reports:
+            self._trust_gauges.on_reports(state_after.core.reports, state_after.genesis.metric_name)
 
         # The block comes first, because the same record may also close the next round.
         if has_block:
             self._end_stage("seal")
-            self._on_block(after)
-        self._follow_round(step)
+            self._on_block(state_after)
+        self._measure_round_stage(step)
 
-    def _follow_round(self, step: Step) -> None:
-        """Measure the stage of the open round that this record has ended, if any."""
-        before = step.before
-        after = step.after
-        if after.scoring is not None and before.scoring is None:
+    def _measure_round_stage(self, step: Step) -> None:
+        """Record the duration of the round's stage that this record has ended, if any: collect, score or aggregate.
+
+        When the round closes, also count the updates that it dropped for lack of votes. When a quorum has agreed on its
+        result, also count the validators that computed another result.
+        """
+        state_before = step.before
+        state_after = step.after
+        if state_after.scoring is not None and state_before.scoring is None:
             self._end_stage("collect")
 
-        closed = after.closed
-        if closed is None:
+        closed_round = state_after.closed
+        if closed_round is None:
             return
 
-        was_unlocked = before.closed is not None and before.closed.locked is None
+        was_unlocked = state_before.closed is not None and state_before.closed.locked is None
         if step.closed is not None:
-            self._end_stage("collect" if before.scoring is None else "score")
-            dropped = before.core.pending.keys() - after.core.pending.keys() - set(closed.body.updates)
-            if dropped and self._is_counting:
-                self._meter.add("flobc_updates_late_total", len(dropped), reason="lacked_votes")
-        elif was_unlocked and closed.locked is not None:
+            self._end_stage("collect" if state_before.scoring is None else "score")
+            dropped_updates = (
+                state_before.core.pending.keys() - state_after.core.pending.keys() - set(closed_round.body.updates)
+            )
+            if dropped_updates and self._is_counting:
+                self._meter.add("flobc_updates_late_total", len(dropped_updates), reason="lacked_votes")
+        elif was_unlocked and closed_round.locked is not None:
             self._end_stage("aggregate")
-            for key, ready in closed.readys.items():
-                self._compare(key, ready.result, closed.locked.result)
-            self._heard[-1].update(closed.readys)
+            for key, ready in closed_round.readys.items():
+                self._count_mismatch(key, ready.result, closed_round.locked.result)
+            self._heard_by_round[-1].update(closed_round.readys)
 
     def on_refused(self, step: Step) -> None:
         """Update metrics after a record that the chain refused."""
@@ -485,23 +499,26 @@ class ChainMetrics:
             self._on_late(step.after, step.record)
 
     def _on_late(self, state: ChainState, record: bytes) -> None:
-        """Count a validator as heard even if it is slower than the quorum, and check its result too."""
+        """Handle a ready, seal or assessment that the chain refused because a quorum was faster.
+
+        Its validator counts as heard. The result in a late ready is compared with the one on which the quorum agreed.
+        """
         message = read_record(record)
         if not isinstance(message, Ready | Seal | Assessment) or message.height < state.height:
             return
 
-        self._heard[-1].add(message.validator)
+        self._heard_by_round[-1].add(message.validator)
         if not isinstance(message, Ready):
             return
 
-        closed = state.closed
-        if closed is not None and message.height == closed.height:
-            if closed.locked is not None:
-                self._compare(message.validator, message.result, closed.locked.result)
+        closed_round = state.closed
+        if closed_round is not None and message.height == closed_round.height:
+            if closed_round.locked is not None:
+                self._count_mismatch(message.validator, message.result, closed_round.locked.result)
         elif message.height == state.height:
-            self._compare(message.validator, message.result, state.head.result)
+            self._count_mismatch(message.validator, message.result, state.head.result)
 
-    def _compare(self, validator: bytes, result: RoundResult, agreed: RoundResult) -> None:
+    def _count_mismatch(self, validator: bytes, result: RoundResult, agreed: RoundResult) -> None:
         if self._is_counting and result != agreed:
             self._meter.add("flobc_ready_mismatches_total", validator=self._validator_names[validator])
 
@@ -512,6 +529,7 @@ class ChainMetrics:
         self._stage_started_s = now_s
 
     def _on_block(self, state: ChainState) -> None:
+        """Set the gauges for a newly certified block, and add it to the counters if the service has caught up."""
         block = state.head
         meter = self._meter
         self._newest_height = block.height
@@ -520,11 +538,11 @@ class ChainMetrics:
         meter.set("flobc_trainers", len(state.core.trainers), standing="admitted")
         meter.set("flobc_trainers", len(state.round_view.active), standing="active")
 
-        self._heard[-1].update(vote.validator for votes in block.body.votes for vote in votes.votes)
-        self._heard[-1].update(seal.validator for seal in block.certificate)
-        heard = set().union(*self._heard)
-        self._heard.append(set())
-        meter.set("flobc_validators_heard", len(heard.intersection(state.validators)))
+        self._heard_by_round[-1].update(vote.validator for votes in block.body.votes for vote in votes.votes)
+        self._heard_by_round[-1].update(seal.validator for seal in block.certificate)
+        heard_validators = set().union(*self._heard_by_round)
+        self._heard_by_round.append(set())
+        meter.set("flobc_validators_heard", len(heard_validators.intersection(state.validators)))
         meter.set("flobc_validators_absent", len(state.core.absent))
 
         self._update_notices(state)
@@ -540,29 +558,38 @@ class ChainMetrics:
             )
 
     def _update_notices(self, state: ChainState) -> None:
-        """Count the chain's notices. Log each new one about the whole chain; trainers log their own."""
+        """Update the notices (detected problems) after a block, and set their numbers as metrics.
+
+        A new notice about the whole chain is logged. Notices about single trainers are not, because each trainer logs
+        those about itself.
+        """
         if len(state.core.names) != self._num_names:  # names are only ever added
             self._num_names = len(state.core.names)
             self._annotations = replace(self._annotations, names=get_names(state.genesis, state.core))
 
         self._watch.add(state.head)
-        absent = compute_attendance(state.params, state.core).list_notices()
+        absence_notices = compute_attendance(state.params, state.core).list_notices()
         for cause in CAUSES:
-            self._meter.set("flobc_trainers_absent", sum(notice.cause == cause for notice in absent), cause=cause)
+            self._meter.set(
+                "flobc_trainers_absent", sum(notice.cause == cause for notice in absence_notices), cause=cause
+            )
 
         notices = self._watch.list_notices()
-        count_notices(self._meter, notices + absent)
+        count_notices(self._meter, notices + absence_notices)
         self.notices.replace(notices, self._annotations)
         if not self._is_counting:
             return
 
-        general = {notice.kind: notice for notice in notices if not notice.parties}
-        for kind in sorted(general.keys() - self._logged_kinds):
-            logger.warning("%s", general[kind].describe(self._annotations))
-        self._logged_kinds = set(general)
+        chain_wide_notices = {notice.kind: notice for notice in notices if not notice.parties}
+        for kind in sorted(chain_wide_notices.keys() - self._logged_kinds):
+            logger.warning("%s", chain_wide_notices[kind].describe(self._annotations))
+        self._logged_kinds = set(chain_wide_notices)
 
     def _note_convergence(self, state: ChainState) -> None:
-        """Set whether the model has converged. Log it once for each configuration, because noise can end it briefly."""
+        """Set the metric that says whether the model has converged, as soon as that can be judged.
+
+        Convergence is logged only once for each configuration, because noise can make it end and begin again.
+        """
         is_converged = self._watch.find_convergence()
         if is_converged is None:
             return
@@ -573,6 +600,7 @@ class ChainMetrics:
             logger.info("%s", describe_convergence(state.height, ANY_CHAIN, self._annotations))
 
     def _count(self, block: Block) -> None:
+        """Add a block to the counters and histograms: its round's duration, its decisions, seals and evidence."""
         now_s = time.monotonic()
         meter = self._meter
         if self._last_block_s is not None:

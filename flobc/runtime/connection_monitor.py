@@ -43,8 +43,10 @@ def read_expiries(files: Mapping[str, Path]) -> dict[str, float]:
     expiries = {}
     for name, path in files.items():
         with suppress(OSError, ValueError):
-            ends = [each.not_valid_after_utc for each in x509.load_pem_x509_certificates(path.read_bytes())]
-            expiries[name] = (max(ends) if name.endswith("_CA") else min(ends)).timestamp()
+            expiry_dates = [
+                certificate.not_valid_after_utc for certificate in x509.load_pem_x509_certificates(path.read_bytes())
+            ]
+            expiries[name] = (max(expiry_dates) if name.endswith("_CA") else min(expiry_dates)).timestamp()
     return expiries
 
 

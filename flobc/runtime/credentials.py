@@ -150,7 +150,7 @@ class RedisAccess(BaseModel):
         Raises:
             UsageError: If the address or a file is wrong.
         """
-        configured = replace(
+        redis_settings = replace(
             RedisSettings.from_url(self.redis, prefix),
             tls_ca=self.redis_ca,
             tls_certificate=self.redis_certificate,
@@ -159,7 +159,7 @@ class RedisAccess(BaseModel):
         )
 
         password = self.read_redis_password()
-        return configured if password is None else replace(configured, user=self.redis_user, password=password)
+        return redis_settings if password is None else replace(redis_settings, user=self.redis_user, password=password)
 
 
 class GrpcAccess(ProxyAccess):
@@ -202,15 +202,16 @@ def validate_access(settings: BaseModel) -> None:
 
 
 def _validate_kafka(settings: KafkaAccess) -> None:
+    """Refuse Kafka settings that the chosen security and mechanism do not use, and require those that they need."""
     security = settings.kafka_security
-    why = (
+    unused_reason = (
         f"is set, but FLOBC_KAFKA_SECURITY={security} does not use it; remove it, or use FLOBC_KAFKA_SECURITY=sasl_ssl."
     )
     if not security.endswith("ssl"):
-        _refuse(settings, ("kafka_ca", "kafka_certificate", "kafka_key"), why)
+        _refuse(settings, ("kafka_ca", "kafka_certificate", "kafka_key"), unused_reason)
 
     if not security.startswith("sasl"):
-        _refuse(settings, ("kafka_sasl_mechanism", *_LOGIN, *_TOKEN), why)
+        _refuse(settings, ("kafka_sasl_mechanism", *_LOGIN, *_TOKEN), unused_reason)
     elif settings.kafka_sasl_mechanism == OAUTH:
         _validate_oauth(settings)
     else:
@@ -228,6 +229,7 @@ def _validate_kafka(settings: KafkaAccess) -> None:
 
 
 def _validate_oauth(settings: KafkaAccess) -> None:
+    """Require exactly one source of OAuth tokens: a file, or a token endpoint with a client id and a secret."""
     _parse_extensions(settings.kafka_sasl_extensions)
     if settings.kafka_token_file is not None:
         why = "is set, but the token comes from FLOBC_KAFKA_TOKEN_FILE; remove one of the two."
@@ -275,6 +277,7 @@ def _parse_extensions(text: str | None) -> tuple[tuple[str, str], ...]:
 
 
 def _validate_redis(settings: RedisAccess, address: str) -> None:
+    """Refuse Redis settings that ``address`` does not use or already contains, and incomplete pairs of settings."""
     if "+sentinel://" not in address:
         why = "is set, but FLOBC_REDIS names no Sentinels; write the address as redis+sentinel://HOST:PORT,.../MASTER."
         _refuse(settings, ("redis_sentinel_password_file",), why)
@@ -302,10 +305,12 @@ def _refuse(settings: BaseModel, names: Sequence[str], why: str) -> None:
 
 
 def _require_together(settings: BaseModel, *names: str) -> None:
-    missing = [f"FLOBC_{name.upper()}" for name in names if getattr(settings, name) is None]
-    if 0 < len(missing) < len(names):
-        words = ", ".join(f"FLOBC_{name.upper()}" for name in names)
-        raise UsageError(f"{missing[0]} is not set, but others of the same group are; set all of {words}, or none.")
+    missing_variables = [f"FLOBC_{name.upper()}" for name in names if getattr(settings, name) is None]
+    if 0 < len(missing_variables) < len(names):
+        all_variables = ", ".join(f"FLOBC_{name.upper()}" for name in names)
+        raise UsageError(
+            f"{missing_variables[0]} is not set, but others of the same group are; set all of {all_variables}, or none."
+        )
 
 
 def _read_secret(name: str, secret: SecretStr | None, path: Path | None) -> str | None:

@@ -100,15 +100,15 @@ def add_sample(samples: Sequence[Sample], sample: Sample) -> tuple[Sample, ...]:
     """Return the samples with a new one at the end, and without those that are too old or too close to others."""
     now_s, _ = sample
     oldest_s = now_s - HORIZON_DAYS * DAY_S
-    recent = [(at_s, used) for at_s, used in samples if oldest_s <= at_s < now_s]
+    recent_samples = [(at_s, used_bytes) for at_s, used_bytes in samples if oldest_s <= at_s < now_s]
 
     # A sample stays if the gap between its neighbours would be too large for its age.
-    kept = recent[:1]
-    for (at_s, used), (next_s, _) in itertools.pairwise([*recent[1:], sample]):
-        previous_s, _ = kept[-1]
+    kept_samples = recent_samples[:1]
+    for (at_s, used_bytes), (next_s, _) in itertools.pairwise([*recent_samples[1:], sample]):
+        previous_s, _ = kept_samples[-1]
         if next_s - previous_s > _SPACING * (now_s - at_s):
-            kept.append((at_s, used))
-    return (*kept, sample)
+            kept_samples.append((at_s, used_bytes))
+    return (*kept_samples, sample)
 
 
 def measure_disk(directory: Path) -> Usage:
@@ -136,14 +136,14 @@ class DiskUsageMonitor:
         self._records = load_records(directory)
         self._full: set[str] = set()
         for record in self._records.values():
-            self._show(record)  # a full store may not answer after a restart, and its alert must not end then
+            self._set_metrics(record)  # a full store may not answer after a restart, and its alert must not end then
 
     def note(self, usages: Iterable[Usage]) -> None:
         """Add measurements of the present moment."""
         for usage in usages:
             record = self._records.get(usage.store, UsageRecord(usage)).take(usage)
             self._records[usage.store] = record
-            self._show(record)
+            self._set_metrics(record)
             self._log_change(usage)
 
     def watch(self, loop: EventLoop, *measures: Callable[[], Iterable[Usage]]) -> None:
@@ -164,7 +164,7 @@ class DiskUsageMonitor:
         with contextlib.suppress(OSError):  # the disk may be the store that is full
             write_atomically(self._directory / FILE_NAME, [_FILE.dump_json(self._records)], fsync=False)
 
-    def _show(self, record: UsageRecord) -> None:
+    def _set_metrics(self, record: UsageRecord) -> None:
         usage = record.usage
         days_left = record.days_left
         self._meter.set("flobc_store_used_bytes", usage.used_bytes, store=usage.store)

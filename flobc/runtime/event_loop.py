@@ -133,7 +133,7 @@ class EventLoop:
         def schedule_next(_result: None) -> None:
             self.scheduler.call_later(pause_ms, lambda: self.repeat(work, pause_ms))
 
-        self.scheduler.submit(_WATCH, work, 0, schedule_next)
+        self.scheduler.submit(_WATCH, work, duration_ms=0, done=schedule_next)
 
     def wait_for(self, what: str, attempt: Callable[[], None]) -> bool:
         """Retry ``attempt`` while it raises TransientError, with increasing delays.
@@ -236,7 +236,11 @@ def open_updates(settings: KafkaSettings, genesis: Genesis, loop: EventLoop, *, 
 def _open_topic(
     settings: KafkaSettings, name: str, loop: EventLoop, *, partitions: int, retention_s: float | None
 ) -> Topic | None:
-    label = name.rpartition(".")[2]
+    """Wait for Kafka, create or check a topic, and open it. Return None if the loop stops first.
+
+    ``retention_s`` is the time after which Kafka deletes records, or None to keep them forever.
+    """
+    label = name.rpartition(".")[2]  # "log" or "updates"
     settings = replace(settings, on_throttle=loop.connections.on_throttle)
 
     def attempt() -> Topic:

@@ -10,7 +10,7 @@ from flobc.ports.telemetry import Meter
 
 logger = logging.getLogger(__name__)
 
-FILE_NAME = "health-issues"
+ISSUES_FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
 BACKDOORS_FILE_NAME = "backdoors"
 """Name of a file in a validator's data directory. It lists the backdoors that its triggers find in the newest model."""
@@ -61,7 +61,7 @@ class HealthIssues:
                 self._path.unlink(missing_ok=True)
 
 
-def read_health_issues(directory: Path, name: str = FILE_NAME) -> list[str]:
+def read_health_issues(directory: Path, name: str = ISSUES_FILE_NAME) -> list[str]:
     """Return the lines of a service's file ``name``: by default, the nodes that take no part, with causes."""
     try:
         return (directory / name).read_text().splitlines()

@@ -37,20 +37,20 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Start:
+class StartPosition:
     """Where a node starts to read.
 
     Attributes:
         state: The chain's state before the record at ``offset``.
         offset: The offset of the next record in the log.
-        given: The checkpoint, if it came from another node. The node must then not act before it has certified the
-            next block (``require_proof``).
+        peer_checkpoint: The checkpoint, if it came from another node. This node must then not act before it has
+            certified the next block (``require_proof``).
         updates: Where a validator continues in the updates topic, by partition.
     """
 
     state: ChainState
     offset: int = 0
-    given: Checkpoint | None = None
+    peer_checkpoint: Checkpoint | None = None
     updates: Mapping[int, int] = field(default_factory=dict)
 
     def require_proof(self, state: ChainState) -> None:
@@ -59,10 +59,10 @@ class Start:
         Raises:
             DataError: If the log has no block after another node's checkpoint, so that its offset was wrong.
         """
-        if self.given is not None and state.height <= self.given.height:
+        if self.peer_checkpoint is not None and state.height <= self.peer_checkpoint.height:
             raise DataError(
                 f"The log does not continue at offset {self.offset}, which another node gave for block "
-                f"{self.given.height}; start this service again, so that it asks another node."
+                f"{self.peer_checkpoint.height}; start this service again, so that it asks another node."
             )
 
 
@@ -71,20 +71,25 @@ Ask = Callable[[], Checkpoint | None]
 
 
 def place_in_log(checkpoint: Checkpoint, log: Topic) -> Checkpoint | None:
-    """Return a node's own checkpoint with its offset in the log as it is now. This moves the log's read position.
+    """Check a node's own checkpoint against the log as it is now, and return where the node can continue.
 
-    After a checkpoint of an earlier log, the whole new log is read. If this log has lost the checkpoint's records,
-    return None.
+    This moves the log's read position.
+
+    Returns:
+        The checkpoint itself if the log still leads to it. A copy with offset 0 if the checkpoint is from an earlier
+        log, so that the whole new log is read. None if this log has lost the checkpoint's records.
 
     Raises:
         TransientError: If Kafka is unreachable, or sends no record.
     """
     if not is_same_topic(checkpoint.log_id, log.topic_id):
         return replace(checkpoint, offset=0, log_id=log.topic_id)
+
+    # The log has only partition 0, whose offset is 0 while it is empty.
     if checkpoint.offset > log.ends().get(0, 0):
         return None
     if not checkpoint.last_record or checkpoint.offset <= log.starts().get(0, 0):
-        return checkpoint
+        return checkpoint  # there is no record with which to compare it
 
     # A log that has lost its end may have grown again, so the record before the offset must still be the same.
     log.seek({0: checkpoint.offset - 1})
@@ -94,7 +99,9 @@ def place_in_log(checkpoint: Checkpoint, log: Topic) -> Checkpoint | None:
     return checkpoint if hashlib.sha256(entries[0].value).digest() == checkpoint.last_record else None
 
 
-def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *, asks_first: bool = False) -> Start:
+def find_start(
+    genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *, asks_first: bool = False
+) -> StartPosition:
     """Return where to start: at the node's own checkpoint, at the log's beginning, or at a validator's checkpoint.
 
     Args:
@@ -107,55 +114,62 @@ def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *
     Raises:
         TransientError: If the log has lost its beginning and no validator gives a valid checkpoint.
     """
-    oldest = log.starts().get(0, 0)
-    start = None if own is None else _resume_own(genesis, log, oldest, own)
+    oldest_offset = log.starts().get(0, 0)
+    start = None if own is None else _resume_own(genesis, log, oldest_offset, own)
     if start is not None:
         return start
 
-    if oldest == 0:
+    if oldest_offset == 0:  # the log still has its beginning
         if asks_first:
             with suppress(TransientError, DataError):
-                start = _ask_for_start(genesis, log, oldest, ask)
-        return start or Start(build_initial_state(genesis))
+                start = _ask_for_start(genesis, log, oldest_offset, ask)
+        return start or StartPosition(build_initial_state(genesis))
 
-    start = _ask_for_start(genesis, log, oldest, ask)
+    start = _ask_for_start(genesis, log, oldest_offset, ask)
     if start is None:
         raise TransientError(
-            f"The records of the log before offset {oldest} were deleted, and no validator gives a checkpoint after "
-            "it; trying again. If none has one, delete the log's topic, and the validators continue on a new one.",
+            f"The records of the log before offset {oldest_offset} were deleted, and no validator gives a "
+            "checkpoint after it; trying again. If none has one, delete the log's topic, and the validators continue "
+            "on a new one.",
             RETRY_S,
         )
     return start
 
 
-def _resume_own(genesis: Genesis, log: Topic, oldest: int, own: Checkpoint) -> Start | None:
+def _resume_own(genesis: Genesis, log: Topic, oldest_offset: int, own_checkpoint: Checkpoint) -> StartPosition | None:
     """Return the start at the node's own checkpoint, or None if that is damaged or not within the log."""
-    placed = place_in_log(own, log)
-    if placed is not own:
-        logger.warning("Kafka no longer has the log that led to block %d; reading the log that it has now.", own.height)
-    if placed is None or placed.offset < oldest:
+    placed_checkpoint = place_in_log(own_checkpoint, log)
+    if placed_checkpoint is not own_checkpoint:
+        logger.warning(
+            "Kafka no longer has the log that led to block %d; reading the log that it has now.", own_checkpoint.height
+        )
+    if placed_checkpoint is None or placed_checkpoint.offset < oldest_offset:
         return None
 
     try:
-        return Start(resume(genesis, placed), placed.offset)
+        return StartPosition(resume(genesis, placed_checkpoint), placed_checkpoint.offset)
     except VerificationError as error:
         logger.warning("This node's own checkpoint is damaged: %s", error)
         return None
 
 
-def _ask_for_start(genesis: Genesis, log: Topic, oldest: int, ask: Ask) -> Start | None:
+def _ask_for_start(genesis: Genesis, log: Topic, oldest_offset: int, ask: Ask) -> StartPosition | None:
     """Return the start at a validator's checkpoint, or None if it gives none that is valid and within the log."""
-    answer = ask()
-    if answer is None or answer.log_id != log.topic_id or not oldest <= answer.offset <= log.ends().get(0, 0):
+    checkpoint = ask()
+    if (
+        checkpoint is None
+        or checkpoint.log_id != log.topic_id
+        or not oldest_offset <= checkpoint.offset <= log.ends().get(0, 0)
+    ):
         return None
 
     try:
-        start = Start(resume(genesis, answer), answer.offset, given=answer)
+        start = StartPosition(resume(genesis, checkpoint), checkpoint.offset, peer_checkpoint=checkpoint)
     except VerificationError as error:
         logger.warning("ignored an invalid checkpoint: %s", error)
         return None
 
-    logger.info("starting from another node's checkpoint of block %d", answer.height)
+    logger.info("starting from another node's checkpoint of block %d", checkpoint.height)
     return start
 
 
@@ -205,7 +219,7 @@ class Snapshots:
 
         self._next_ms = now_ms + INTERVAL_MS
         self._newest = snapshot
-        self._scheduler.submit("snapshot", lambda: self._write(snapshot), 0, lambda _: None)
+        self._scheduler.submit("snapshot", lambda: self._write(snapshot), duration_ms=0, done=lambda _: None)
 
     def _write(self, snapshot: Snapshot) -> None:
         try:
@@ -214,7 +228,9 @@ class Snapshots:
             logger.warning("Cannot write the snapshot %s: %s", self._path, error)
 
 
-def find_validator_start(genesis: Genesis, topics: Topics, snapshot: Snapshot | None, ask: Ask, key: bytes) -> Start:
+def find_validator_start(
+    genesis: Genesis, topics: Topics, snapshot: Snapshot | None, ask: Ask, key: bytes
+) -> StartPosition:
     """Return where a validator starts in both topics.
 
     Args:
@@ -227,12 +243,13 @@ def find_validator_start(genesis: Genesis, topics: Topics, snapshot: Snapshot | 
     Raises:
         TransientError: If the log has lost its beginning and no validator gives a valid checkpoint.
     """
-    own = None if snapshot is None else snapshot.checkpoint
+    own_checkpoint = None if snapshot is None else snapshot.checkpoint
     # A validator that is added to an old chain would take long to read its whole log.
-    is_newcomer = own is None and key not in genesis.validators
-    start = find_start(genesis, topics.log, own, ask, asks_first=is_newcomer)
+    is_newcomer = own_checkpoint is None and key not in genesis.validators
+    start = find_start(genesis, topics.log, own_checkpoint, ask, asks_first=is_newcomer)
     if snapshot is None or start.offset != snapshot.checkpoint.offset:
         return start
 
-    is_same = is_same_topic(snapshot.updates_id, topics.updates.topic_id)
-    return replace(start, updates=snapshot.updates if is_same else {})
+    # The snapshot's offsets in the updates topic are valid only if Kafka has not lost that topic since.
+    is_same_updates_topic = is_same_topic(snapshot.updates_id, topics.updates.topic_id)
+    return replace(start, updates=snapshot.updates if is_same_updates_topic else {})

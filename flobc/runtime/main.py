@@ -135,13 +135,16 @@ def _open_loop(
             if settings.metrics:
                 _serve_metrics(metrics, settings)
 
-            connections.report()  # at once, because with an expired certificate the loop may never run
+            # The first report is made here, because with an expired certificate the loop may never run.
+            connections.report()
             loop.scheduler.call_later(WATCH_MS, lambda: loop.repeat(connections.report))
             release_ms = round(1000 * RELEASE_S)
             loop.scheduler.call_later(release_ms, lambda: loop.repeat(release_freed_memory, release_ms))
 
             yield loop
-        loop.raise_failure()  # of a thread that died while the service waited for its servers
+
+        # If a thread died while the service still waited for Kafka or Redis, ``loop.run`` has not raised that error.
+        loop.raise_failure()
     finally:
         has_ended.set()
         metrics.close()
@@ -216,7 +219,10 @@ def _end_after_thread(loop: EventLoop, death: threading.ExceptHookArgs) -> None:
 
 
 def _limit_drain(program: str, loop: EventLoop, has_ended: threading.Event) -> None:
-    """End the process if the service takes too long to stop, whatever stopped it. One stuck job would keep it alive."""
+    """Wait until the service begins to stop, and end the process by force if stopping takes more than ``DRAIN_S``.
+
+    One stuck job would otherwise keep the process alive. ``has_ended`` is set when the service has stopped by itself.
+    """
     loop.stopping.wait()
     if has_ended.wait(DRAIN_S):
         return

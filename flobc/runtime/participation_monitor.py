@@ -35,7 +35,7 @@ def compute_quiet_span(params: SyncParams) -> int:
     return max(2 * params.liveness_rounds, _QUIET_DRAWS) * PPM // params.participation_ppm
 
 
-class Participation:
+class ParticipationMonitor:
     """Watches whether one trainer's updates reach the chain, and reports the cause if they do not. Runs on the loop.
 
     Args:
@@ -99,9 +99,10 @@ class Participation:
             return
 
         self._has_diverged = True
-        self._scheduler.submit("examine", self._explain_divergence, 0, self._report)
+        self._scheduler.submit("examine", self._explain_divergence, duration_ms=0, done=self._report)
 
     def _explain_divergence(self) -> str:
+        """Search the trainer's data for a NaN or an infinite value, and return why its training may have diverged."""
         try:
             place = self._find_nonfinite_value()
         except FlobcError as error:
@@ -148,6 +149,7 @@ class Participation:
         if entry is None or self._is_spent:
             return
 
+        # The trainer takes part if one of the last ``span`` blocks has accepted an update of it.
         span = compute_quiet_span(state.params.sync)
         span_start = state.height - span
         if entry.last_accepted_height is not None and entry.last_accepted_height > span_start:
@@ -156,10 +158,12 @@ class Participation:
                 self._health_issues.clear(self._name)
             return
 
+        # A divergence is reported already, and a trainer that started or joined within the span is not judged yet.
         is_new = max(self._first_height, entry.admitted_height) > span_start
         if self._has_diverged or is_new:
             return
 
+        # Either its updates were not accepted, or it was never drawn for a round, or it published nothing.
         if self._published_base >= span_start:
             is_decided = (entry.last_decided_height or 0) > span_start
             self._explain_refusal(span, is_decided=is_decided, is_cancelled=self._cancelled_height > span_start)
@@ -186,7 +190,14 @@ class Participation:
         self._name = name
 
     def _explain_refusal(self, span: int, *, is_decided: bool, is_cancelled: bool) -> None:
-        """Report why published updates are not accepted: they reach no block at all, or they are rejected."""
+        """Report why none of the trainer's published updates was accepted in the last ``span`` blocks.
+
+        Args:
+            span: The number of blocks.
+            is_decided: Whether one of these blocks decided about an update of the trainer. If none did, the updates
+                do not reach the validators in time, which is a health issue. Rejected updates only cause a warning.
+            is_cancelled: Whether the backstop cancelled the step of one of these blocks.
+        """
         if not is_decided:
             cause = "they arrive after their rounds have closed; give it a faster machine or link."
             if self._punctual_base >= self._height - span:
@@ -216,14 +227,14 @@ class Participation:
         of these rounds.
         """
         rounds = span // 2
-        latest = self._height - rounds
+        latest_start_height = self._height - rounds
 
-        if self._fetching_since is not None and self._fetching_since <= latest:
+        if self._fetching_since is not None and self._fetching_since <= latest_start_height:
             return (
                 f"for at least {rounds} rounds, no ledger has sent it the model that it needs; check the ledgers with "
                 "flobc doctor, and the connection to them."
             )
-        if self._sending_since is not None and self._sending_since <= latest:
+        if self._sending_since is not None and self._sending_since <= latest_start_height:
             return (
                 f"Kafka has acknowledged none of its updates for at least {rounds} rounds; check Kafka with flobc "
                 "doctor, and whether the link to it carries an update within a round."
@@ -292,20 +303,20 @@ class ShareReview:
 
     def _report(self, notices: list[TrainerNotice]) -> None:
         """Log each new notice, and each trainer that has none any more."""
-        own = {(item.trainer, item.kind, item.cause): item for item in notices if item.trainer in self._names}
-        count_notices(self._meter, list(own.values()))
+        own_notices = {(item.trainer, item.kind, item.cause): item for item in notices if item.trainer in self._names}
+        count_notices(self._meter, list(own_notices.values()))
 
-        for subject, notice in own.items():
+        for subject, notice in own_notices.items():
             if subject not in self._reported:
                 # A ledger is not trusted, so its text must not flood or forge the log.
                 text = "".join(filter(str.isprintable, notice.message[:MAX_NOTICE_LENGTH]))
                 logger.warning("A ledger reports about %s: %s", self._names[notice.trainer], text)
 
-        had_notices = {trainer for trainer, _, _ in self._reported}
-        has_notices = {notice.trainer for notice in own.values()}
-        for trainer in sorted(had_notices - has_notices):
+        trainers_with_notices_before = {trainer for trainer, _, _ in self._reported}
+        trainers_with_notices_now = {notice.trainer for notice in own_notices.values()}
+        for trainer in sorted(trainers_with_notices_before - trainers_with_notices_now):
             logger.info("%s has its usual share again", self._names[trainer])
-        self._reported = set(own)
+        self._reported = set(own_notices)
 
     def _allow_next(self) -> None:
         self._is_due = True

@@ -71,13 +71,13 @@ def cut_log(file: int) -> None:
     if not is_appended or not stat.S_ISREG(status.st_mode) or status.st_size < MAX_LOG_BYTES:
         return
 
-    with open(f"/dev/fd/{file}", "rb") as old:
-        old.seek(-MAX_LOG_BYTES // 2, os.SEEK_END)
-        old.readline()  # the rest of a line
-        kept = old.read()
+    with open(f"/dev/fd/{file}", "rb") as log_file:
+        log_file.seek(-MAX_LOG_BYTES // 2, os.SEEK_END)
+        log_file.readline()  # the rest of a line
+        newest_half = log_file.read()
 
     os.ftruncate(file, 0)
-    os.write(file, kept)
+    os.write(file, newest_half)
 
 
 class LoggedOutput(io.TextIOWrapper):
@@ -114,9 +114,9 @@ class _LoggedBytes(io.RawIOBase):
             return len(data)
 
         with self._lock:
-            *lines, rest = (self._unfinished + text).split("\n")
-            self._unfinished = _get_last_form(rest)[-MAX_LINE_CHARACTERS:]
-            if rest.endswith("\r"):
+            *lines, incomplete_line = (self._unfinished + text).split("\n")
+            self._unfinished = _get_last_form(incomplete_line)[-MAX_LINE_CHARACTERS:]
+            if incomplete_line.endswith("\r"):
                 self._unfinished += "\r"
 
         _logging_output.is_active = True
@@ -134,6 +134,7 @@ class _LoggedBytes(io.RawIOBase):
 
 
 def _get_last_form(line: str) -> str:
+    """Return the text after a line's last carriage return: what a progress bar has drawn last."""
     return line.rstrip("\r").rpartition("\r")[2]
 
 

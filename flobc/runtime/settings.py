@@ -252,7 +252,7 @@ class ExplorerSettings(ProgramSettings):
     web_certificate: File = Field(default=None, description="PEM file of the certificate for HTTPS; default: HTTP")
     web_key: File = Field(default=None, description="PEM file of that certificate's key")
 
-    def get_web_files(self) -> tuple[Path, Path] | None:
+    def get_certificate_and_key(self) -> tuple[Path, Path] | None:
         """Return certificate and key for HTTPS, or None for HTTP.
 
         Raises:
@@ -332,28 +332,30 @@ def load_settings(kind: type[S], file: Path | None = None) -> S:
         UsageError: If a variable is wrong, or variables contradict each other. The message names them.
     """
     if file is not None:
-        kinds = (TrainerSettings, ValidatorSettings, LedgerSettings, ExplorerSettings, kind)
-        variables = {f"FLOBC_{name.upper()}" for each in kinds for name in each.model_fields}
-        validate_settings_file(file, variables)
+        settings_classes = (TrainerSettings, ValidatorSettings, LedgerSettings, ExplorerSettings, kind)
+        known_variables = {
+            f"FLOBC_{name.upper()}" for settings_class in settings_classes for name in settings_class.model_fields
+        }
+        validate_settings_file(file, known_variables)
 
     return read_settings(kind, _env_file=file)
 
 
-def read_settings(kind: type[S], **given: Any) -> S:
-    """Return validated settings from the environment and ``given``, which has priority.
+def read_settings(kind: type[S], **values: Any) -> S:
+    """Return validated settings from the environment and from ``values``, which have priority.
 
     Raises:
         UsageError: If a variable is wrong, or variables contradict each other. The message names them.
     """
     try:
-        settings = kind(**given)
+        settings = kind(**values)
     except ValidationError as error:
-        first = error.errors()[0]
-        name = str(first["loc"][0]) if first["loc"] else "?"
+        first_error = error.errors()[0]
+        name = str(first_error["loc"][0]) if first_error["loc"] else "?"
         field = kind.model_fields.get(name)
         description = f" ({field.description})" if field is not None else ""
         raise UsageError(
-            f"FLOBC_{name.upper()}{description}: {first['msg'].lower()}; set it and start again."
+            f"FLOBC_{name.upper()}{description}: {first_error['msg'].lower()}; set it and start again."
         ) from error
 
     validate_access(settings)

@@ -49,8 +49,8 @@ from flobc.runtime.study_guard import ServiceChain
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.service import LedgerService
 from flobc_trainer.monitors import TrainerMonitors
-from flobc_trainer.service import Pace, TrainerHost, follow_models, list_followed
-from flobc_trainer.update_spool import TrainerStorage, recall_headers
+from flobc_trainer.service import Pace, TrainerHost, build_model_store, list_keys_to_follow
+from flobc_trainer.update_spool import TrainerStorage, restore_last_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
@@ -304,15 +304,15 @@ class ServiceSimulation:
         ]
 
         def run(loop: EventLoop) -> None:
-            follower = LightFollower(self.genesis, ledger, loop.scheduler, list_followed(self.chain, specs))
+            follower = LightFollower(self.genesis, ledger, loop.scheduler, list_keys_to_follow(self.chain, specs))
             updates = self.open_topics().updates
             storages = [self.open_storage(index) for index in indices]
-            if not recall_headers([storage.signed for storage in storages], follower.state.chain, updates, loop):
+            if not restore_last_headers([storage.signed for storage in storages], follower.state.chain, updates, loop):
                 return
 
             monitors = TrainerMonitors(HealthIssues(loop.metrics), loop.scheduler)
             updater = ModelUpdater(self.genesis, ledger, on_fetch=lambda form, _: self.fetched.update([form]))
-            models = follow_models(updater, follower, loop, monitors.on_fetch)
+            models = build_model_store(updater, follower, loop, monitors.on_fetch)
             engine = LearningEngine(self.task, self.genesis, models, lambda _: None)
             host = TrainerHost(
                 self.chain,

@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 
 def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
-    """Run an explorer until the loop stops.
+    """Load a chain, follow its ledgers, and serve its pages until a signal or an error stops the loop.
 
     Args:
         settings: Where to find the chain and its ledgers, and where to serve the pages.
@@ -28,14 +28,17 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     Raises:
         FlobcError: After an error that a retry cannot fix.
     """
-    https_files = settings.get_web_files()
+    # Load the settings for HTTPS, the chain, and what the pages show beside its blocks.
+    certificate_and_key = settings.get_certificate_and_key()
     chain = load_chain(settings)
     annotations = _build_annotations(chain, settings)
 
+    # Follow the ledgers. The genesis is trusted, because it comes from the operator and not from a ledger.
     reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
     explorer = Explorer(reader, is_trusted=True, directory=settings.data, meter=loop.metrics, annotations=annotations)
-    server = WebServer(explorer, https_files)
+    server = WebServer(explorer, certificate_and_key)
 
+    # Serve the pages until the loop stops.
     try:
         address = server.start(settings.listen)
         logger.info("serving the explorer on %s", address)
@@ -43,7 +46,7 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
             DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
         loop.run()
     finally:
-        server.stop()
+        server.stop()  # this also closes the explorer and its reader
 
 
 def _build_annotations(chain: ServiceChain, settings: ExplorerSettings) -> Annotations:

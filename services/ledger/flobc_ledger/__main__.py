@@ -1,10 +1,10 @@
 """The program ``flobc-ledger``, also ``python -m flobc_ledger``."""
 
-from flobc.extras import exiting_without
+from flobc.extras import exiting_without_extras
 
 PROGRAM = "flobc-ledger"
 
-with exiting_without(PROGRAM, "services"):
+with exiting_without_extras(PROGRAM, "services"):
     from flobc.runtime.main import run_service
     from flobc.runtime.settings import LedgerSettings
     from flobc.runtime.tracing import open_service_tracer

@@ -19,7 +19,7 @@ from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.runtime.log_start_position import Ask, Start, find_start, place_in_log
+from flobc.runtime.log_start_position import Ask, StartPosition, find_start, place_in_log
 
 STEPS = 8
 """A ledger deletes an eighth of the kept blocks at a time."""
@@ -61,7 +61,7 @@ class Pruner:
         self._begun_s = time.monotonic()
         self._stored_s: dict[int, float] = {}
 
-    def find_start(self) -> Start:
+    def find_start(self) -> StartPosition:
         """Return where to read the log, so that no block is missing in the store.
 
         If the log no longer has the block after the store's newest one, the store begins again after the gap.
@@ -73,7 +73,7 @@ class Pruner:
         blocks = self._stores.blocks
         self._place_checkpoints()
 
-        start = find_start(self._genesis, self._log, self._find_own(blocks.height), self._ask)
+        start = find_start(self._genesis, self._log, self._find_stored_checkpoint(blocks.height), self._ask)
         if start.state.height > blocks.height:
             self.skip_to(start.state.head.header)
         return start
@@ -100,20 +100,21 @@ class Pruner:
     def _place_checkpoints(self) -> None:
         """Correct or delete the stored checkpoints whose offsets belong to records that Kafka has lost (CHAIN-21)."""
         checkpoints = self._stores.checkpoints
-        is_intact = False
+        has_intact_newer_checkpoint = False
         for height in reversed(checkpoints.list_heights()):
             with suppress(DataError):
-                stored = checkpoints.get(height)
-                # A log loses its end, so the records before an intact checkpoint need not be read.
-                if stored is None or (is_intact and stored.log_id == self._log.topic_id):
+                checkpoint = checkpoints.get(height)
+                # A log loses only records at its end. So once a checkpoint is intact, all older checkpoints of the same
+                # log are intact too, and need no check.
+                if checkpoint is None or (has_intact_newer_checkpoint and checkpoint.log_id == self._log.topic_id):
                     continue
 
-                placed = place_in_log(stored, self._log)
-                is_intact = is_intact or placed is stored
-                if placed is None:
+                placed_checkpoint = place_in_log(checkpoint, self._log)
+                has_intact_newer_checkpoint = has_intact_newer_checkpoint or placed_checkpoint is checkpoint
+                if placed_checkpoint is None:
                     checkpoints.drop(height)
-                elif placed is not stored:
-                    checkpoints.put(placed)
+                elif placed_checkpoint is not checkpoint:
+                    checkpoints.put(placed_checkpoint)
 
     def wants(self, height: int) -> bool:
         """Return whether to store the checkpoint at this height."""
@@ -132,18 +133,21 @@ class Pruner:
             heights = checkpoints.list_heights()
 
             if not self._keep_blocks:  # all blocks stay, so checkpoints only shorten a restart
-                for height in heights[:-2]:
+                for height in heights[:-2]:  # the newest two stay
                     checkpoints.drop(height)
                     self._stored_s.pop(height, None)
                 return
 
-            limit = checkpoint.height - self._keep_blocks
-            expired = [height for height in heights if height <= limit and self._is_old(height)]
-            if expired:
-                self._begin_at(expired[-1])
+            newest_expired_height = checkpoint.height - self._keep_blocks
+            expired_heights = [height for height in heights if height <= newest_expired_height and self._is_old(height)]
+            if expired_heights:
+                self._begin_at(expired_heights[-1])
 
     def make_room(self) -> bool:
-        """Delete the oldest blocks because the store is full. Return False if no more may be deleted."""
+        """Delete the blocks before the second oldest checkpoint, because the store is full.
+
+        Return False if nothing may be deleted: the ledger keeps all blocks, or that checkpoint is missing or too young.
+        """
         with self._lock:
             heights = self._stores.checkpoints.list_heights() if self._keep_blocks else []
             if len(heights) < 2 or not self._is_old(heights[1]):
@@ -156,11 +160,11 @@ class Pruner:
     def _is_old(self, height: int) -> bool:
         return time.monotonic() - self._stored_s.get(height, self._begun_s) >= MIN_AGE_S
 
-    def _find_own(self, newest: int) -> Checkpoint | None:
+    def _find_stored_checkpoint(self, newest_block_height: int) -> Checkpoint | None:
         """Return the newest checkpoint up to the store's newest block."""
         for height in reversed(self._stores.checkpoints.list_heights()):
             with suppress(DataError):
-                checkpoint = self._stores.checkpoints.get(height) if height <= newest else None
+                checkpoint = self._stores.checkpoints.get(height) if height <= newest_block_height else None
                 if checkpoint is not None:
                     return checkpoint
         return None
@@ -168,17 +172,18 @@ class Pruner:
     def _begin_at(self, height: int) -> None:
         """Delete everything before the checkpoint at this height.
 
-        The log comes last. So if its beginning is missing, ``get_readers_checkpoint`` returns the checkpoint.
+        The log's records are deleted last. So whenever the log lacks its beginning, the store lacks its first blocks
+        too, and ``get_readers_checkpoint`` returns a checkpoint.
         """
         stores = self._stores
         checkpoint = self._stores.checkpoints.get(height)
         if checkpoint is None:  # another ledger has deleted it
             return
 
-        for old in stores.checkpoints.list_heights():
-            if old < height:
-                stores.checkpoints.drop(old)
-                self._stored_s.pop(old, None)
+        for old_height in stores.checkpoints.list_heights():
+            if old_height < height:
+                stores.checkpoints.drop(old_height)
+                self._stored_s.pop(old_height, None)
 
         self._drop_blocks(height)
         self._forget_records(checkpoint.offset)
@@ -186,23 +191,23 @@ class Pruner:
     def _drop_blocks(self, height: int) -> None:
         """Delete all blocks below this height, with their states."""
         stores = self._stores
-        for number in range(stores.blocks.first, height):
+        for old_height in range(stores.blocks.first, height):
             block = None
             with suppress(DataError):
-                block = stores.blocks.get(number)
+                block = stores.blocks.get(old_height)
             if block is not None:
                 stores.states.drop(block.header.state)
-            stores.blocks.drop(number)
+            stores.blocks.drop(old_height)
 
     def _forget_records(self, offset: int) -> None:
         """Delete the log's records before ``offset``, if a validator can start after them.
 
         After an upgrade, validators may have no checkpoint yet. They then need the whole log.
         """
-        newest = None
+        validator_checkpoint = None
         with suppress(TransientError):
-            newest = self._ask()
-        if newest is None or newest.offset < offset:
+            validator_checkpoint = self._ask()
+        if validator_checkpoint is None or validator_checkpoint.offset < offset:
             logger.warning("The log keeps its old records, because no validator has a newer checkpoint yet.")
             return
 

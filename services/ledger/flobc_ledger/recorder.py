@@ -139,7 +139,7 @@ class Recorder:
 
         self._is_writing = True
         write = partial(self._write_timed, tuple(self._waiting), self._last_header, self._recorded_height)
-        self._loop.scheduler.submit("record", write, 0, self._on_written)
+        self._loop.scheduler.submit("record", write, duration_ms=0, done=self._on_written)
 
     def _retry_later(self) -> None:
         self._awaits_retry = True
@@ -151,17 +151,18 @@ class Recorder:
         self._loop.scheduler.call_later(RETRY_MS, retry)
 
     def _on_written(self, outcome: Written) -> None:
+        """Report the blocks that a worker has stored. Then write the next blocks, retry, or start over after a loss."""
         self._is_writing = False
         if outcome.complete:
             self._last_header = None
 
         for _ in range(outcome.count):
-            item = self._waiting.popleft()
-            self._recorded_height = item.block.height
-            self._last_header = item.block.header
+            recorded = self._waiting.popleft()
+            self._recorded_height = recorded.block.height
+            self._last_header = recorded.block.header
             self._loop.metrics.add("flobc_blocks_recorded_total")
-            self._on_recorded(item.block.height)
-            item.on_recorded()
+            self._on_recorded(recorded.block.height)
+            recorded.on_recorded()
 
         if outcome.behind:
             logger.warning("the store has lost blocks; recording all blocks again from the log")
@@ -195,55 +196,78 @@ class Recorder:
         return outcome
 
     def _write(self, batch: tuple[_Waiting, ...], last_header: Header | None, recorded_height: int) -> Written:
-        """Take the snapshot of the block recorded last if it needs one, and write the blocks of ``batch``."""
-        written = 0
+        """Take the snapshot of the block recorded last if it needs one, and write the blocks of ``batch``.
+
+        A worker thread runs this. Errors are logged, and the result says how far the writing got.
+
+        Args:
+            batch: The blocks that wait to be recorded, in order. Without any, this only checks the store.
+            last_header: The header of the block recorded last, if that block may still need a snapshot of its model.
+            recorded_height: The height that the store must have reached. If it is lower, it has lost blocks.
+        """
+        num_written = 0
         try:
             stored_height = self._stores.blocks.height
             if stored_height < recorded_height:
                 return Written(behind=True)
-            if (batch or not recorded_height) and not self._models.has_first():
+            needs_first_model = bool(batch) or recorded_height == 0
+            if needs_first_model and not self._models.has_first():
                 raise TransientError("no validator has the chain's first model now", RETRY_MS / 1000)
 
             if last_header is not None and last_header.height >= stored_height:
                 self._take_snapshot(last_header, is_required=not batch)
 
-            for item in batch:
-                if not self._write_block(item, batch[-1].block.header, stored_height):
-                    return Written(written, behind=True)
-                written += 1
+            for waiting_block in batch:
+                if not self._write_block(waiting_block, batch[-1].block.header, stored_height):
+                    return Written(num_written, behind=True)
+                num_written += 1
         except FlobcError as error:
             self._log_once(logging.WARNING, f"not recorded yet: {error}")
             if isinstance(error, StoreFullError):
                 self._make_room()
             self._loop.metrics.add("flobc_job_failures_total", work="record")
-            return Written(written)
+            return Written(num_written)
 
-        return Written(written, complete=True)
+        return Written(num_written, complete=True)
 
-    def _write_block(self, item: _Waiting, newest: Header, stored_height: int) -> bool:
-        """Write a block, unless the store had it at ``stored_height``. Return False if the store lacks its parent."""
+    def _write_block(self, waiting_block: _Waiting, newest_header: Header, stored_height: int) -> bool:
+        """Write a block after its step and its state, unless the store has the block already.
+
+        Args:
+            waiting_block: The block with its encoded state.
+            newest_header: The header of the last block in the same batch, whose model trainers need.
+            stored_height: The store's height before this batch.
+
+        Returns:
+            False if the store lacks the block's parent.
+        """
         blocks = self._stores.blocks
-        header = item.block.header
-        if item.parent is not None and item.parent.height > blocks.height:
-            self._skip_to(item.parent)
+        header = waiting_block.block.header
+        if waiting_block.parent is not None and waiting_block.parent.height > blocks.height:
+            self._skip_to(waiting_block.parent)
 
-        # This includes the store's newest block, whose model the store may have lost.
+        # Store the steps of the newest blocks, and make sure that the newest model can be served. This is also done
+        # for the newest block that the store already has, because the store may have lost that block's model.
         if header.height >= stored_height:
-            if header.height > newest.height - self._models.interval:
+            if header.height > newest_header.height - self._models.interval:
                 self._models.add(header)
-            if header.model == newest.model:
+            if header.model == newest_header.model:
                 self._models.require(header)
         if header.height <= stored_height:
             return True
 
-        self._models.compare(item.block.certified_header)
-        self._stores.states.put(header.state, item.state)
-        if blocks.append(item.block):
+        self._models.compare(waiting_block.block.certified_header)
+        self._stores.states.put(header.state, waiting_block.state)
+        if blocks.append(waiting_block.block):
             return True
-        return blocks.height >= header.height  # another ledger may have been first
+        return blocks.height >= header.height  # another ledger may have appended the block first
 
     def _take_snapshot(self, header: Header, *, is_required: bool) -> None:
-        """Take a snapshot if one is due. If newer blocks wait, validators may no longer have this block's model."""
+        """Store the whole model of a block if a snapshot is due, and then fetch the server optimiser's state for it.
+
+        Validators may no longer have the model if newer blocks are waiting. So a missing model is an error only if the
+        snapshot ``is_required``.
+        """
         try:
             is_taken = self._models.take_snapshot_if_due(header)
         except TransientError as error:
@@ -253,7 +277,7 @@ class Recorder:
 
         is_fetching = self._fetching is not None and self._fetching.is_alive()
         if is_taken and not is_fetching:
-            # On its own thread, because these vectors take as long as many steps, and no block needs them.
+            # The optimiser's state is fetched on its own thread: it takes as long as many steps, and no block needs it.
             self._fetching = threading.Thread(target=self._fetch_state, args=(header,), name="flobc-state", daemon=True)
             self._fetching.start()
 
@@ -273,10 +297,10 @@ class Recorder:
         """Delete older models and steps, or old blocks if only one model is left."""
         self._next_growth_ms = self._loop.scheduler.now_ms + GROW_MS
 
-        interval = self._models.interval
+        interval_before = self._models.interval
         with suppress(TransientError):
             self._models.make_room()
-        if self._models.interval < interval:
+        if self._models.interval < interval_before:
             logger.warning("The store is full; from now on it keeps only the newest %d models.", self._models.interval)
             return
 

@@ -34,10 +34,16 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, CurrentNotices, announce_chain, count_fetched
+from flobc.runtime.chain_metrics import (
+    SHOWN_DIGITS,
+    ChainMetrics,
+    CurrentNotices,
+    build_fetch_counter,
+    set_initial_chain_metrics,
+)
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
-from flobc.runtime.log_start_position import Start
+from flobc.runtime.log_start_position import StartPosition
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
@@ -54,7 +60,9 @@ logger = logging.getLogger(__name__)
 
 
 def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
-    """Run a ledger until the loop stops.
+    """Load a chain, start the ledger's server, connect to Redis and Kafka, and record the chain's blocks.
+
+    When a signal or an error stops the loop, the log, the server and the connections to the validators are closed.
 
     Args:
         settings: Where to find the chain, Kafka, Redis and the validators, and how many blocks to keep.
@@ -63,56 +71,64 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     Raises:
         FlobcError: After an error that a retry cannot fix.
     """
+    # Load the chain, and export metrics even while Redis or Kafka is down.
     chain = load_chain(settings)
     genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
-    announce_chain(loop.metrics, genesis, 0)
+    set_initial_chain_metrics(loop.metrics, genesis, height=0)
     settings.data.mkdir(parents=True, exist_ok=True)
-    store_usage = DiskUsageMonitor(loop.metrics, settings.data)
+    usage_monitor = DiskUsageMonitor(loop.metrics, settings.data)
 
-    kafka = settings.build_kafka("ledger")
+    # Read the addresses and passwords of Kafka and Redis, so that a wrong setting fails before the server starts.
+    kafka_settings = settings.build_kafka("ledger")
     redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
     stores = build_stores(redis, genesis)
 
-    with ExitStack() as stack:
-        validators = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
-        stack.callback(validators.close)
-        models = ModelHistory(genesis, stores, validators, on_fetch=count_fetched(loop.metrics))
+    with ExitStack() as cleanup:
+        # Models and their steps are fetched from the validators.
+        validator_client = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
+        cleanup.callback(validator_client.close)
+        models = ModelHistory(genesis, stores, validator_client, on_fetch=build_fetch_counter(loop.metrics))
 
-        # The server starts before Redis and Kafka answer, and reports that it is not ready.
+        # Serve the chain. The server starts before Redis and Kafka answer, and reports that it is not ready.
         notices = CurrentNotices()
-        server = _build_server(chain, stores, models, notices, settings, loop)
-        stack.callback(server.stop, SERVER_STOP_S)
+        server = _build_server(chain, stores, models, notices, settings=settings, loop=loop)
+        cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
         logger.info("serving the chain on %s", address)
 
+        # Connect to Redis and Kafka.
         if not loop.wait_for("Redis", lambda: _check_redis(redis, loop)):
-            return
-        log = open_log(kafka, genesis, loop)
+            return  # the loop was stopped while the service waited for Redis
+        log = open_log(kafka_settings, genesis, loop)
         if log is None:
-            return
-        stack.callback(log.close, STOP_S)
+            return  # the loop was stopped while the service waited for Kafka
+        cleanup.callback(log.close, STOP_S)
 
-        pruner = Pruner(genesis, stores, log, partial(_ask_for_checkpoint, validators), settings.keep_blocks)
+        # Find out where to continue in the log. The pruner knows this, because it keeps the checkpoints in Redis.
+        pruner = Pruner(genesis, stores, log, partial(_ask_for_checkpoint, validator_client), settings.keep_blocks)
         start = loop.wait_for_result("The log", pruner.find_start)
         if start is None:
-            return
+            return  # the loop was stopped while the service waited for the log
 
-        _watch_stores(store_usage, redis, kafka, loop)
+        # Record blocks until the loop stops.
+        _watch_stores(usage_monitor, redis, kafka_settings, loop)
         service = LedgerService(
-            log,
-            stores,
-            models,
-            pruner,
-            start,
-            loop,
+            log=log,
+            stores=stores,
+            models=models,
+            pruner=pruner,
+            start=start,
+            loop=loop,
             annotations=chain.annotations,
             notices=notices,
             on_step_locked=models.prefetch_step,
             on_recorded=server.notify,
             on_caught_up=partial(_report_ready, server, loop),
         )
-        service.run(on_stop=validators.close)  # a worker may be waiting for a validator
+        # The loop waits for its workers before ``cleanup`` runs. Closing the client early releases a worker that is
+        # waiting for a validator.
+        service.run(on_stop=validator_client.close)
 
 
 def _build_server(
@@ -120,10 +136,14 @@ def _build_server(
     stores: LedgerStores,
     models: ModelHistory,
     notices: CurrentNotices,
+    *,
     settings: LedgerSettings,
     loop: EventLoop,
 ) -> LedgerServer:
-    """Return the ledger's gRPC server. It reports that it is not ready."""
+    """Return the gRPC server from which trainers, explorers and commands read blocks, states and models.
+
+    The server is not started yet, and its health check reports that it is not ready.
+    """
     server = LedgerServer(
         chain.genesis,
         stores.blocks,
@@ -192,7 +212,7 @@ class LedgerService:
         stores: LedgerStores,
         models: ModelHistory,
         pruner: Pruner,
-        start: Start,
+        start: StartPosition,
         loop: EventLoop,
         *,
         annotations: Annotations = NO_ANNOTATIONS,
@@ -269,7 +289,8 @@ class LedgerService:
 
         self._reader.rewind(seek)
 
-    def _reset(self, start: Start, ends: Mapping[int, int]) -> None:
+    def _reset(self, start: StartPosition, ends: Mapping[int, int]) -> None:
+        """Forget what was read, and continue from ``start``. ``ends`` has the log's end offset, by partition."""
         self._start = start
         self._is_start_proved = False
         self._checkpoints = CheckpointKeeper(self._log_id)
@@ -284,6 +305,7 @@ class LedgerService:
         self._on_log([])  # if the log has no new record, the ledger has caught up already
 
     def _on_log(self, entries: list[Entry]) -> None:
+        """Apply new entries of the log. At its end, check the start position and report readiness, once."""
         if self._is_caught_up:
             self._traces.take(entries)
         self._follower.take(entries)
@@ -293,8 +315,8 @@ class LedgerService:
         if not self._is_start_proved:
             self._start.require_proof(self._follower.state)
             self._is_start_proved = True
-            if self._start.given is not None:  # readers need it at once
-                self._submit_checkpoint(self._start.given)
+            if self._start.peer_checkpoint is not None:  # clients start to read from it
+                self._submit_checkpoint(self._start.peer_checkpoint)
 
         if not self._is_caught_up:
             self._is_caught_up = True
@@ -308,16 +330,20 @@ class LedgerService:
         self._chain_metrics.on_record(step)
 
     def _announce_locked_step(self, step: Step) -> None:
-        """Call ``on_step_locked`` if this record has completed the quorum of readys for a result with a step."""
-        before = step.before.closed
-        after = step.after.closed
-        was_unlocked = before is not None and before.locked is None
-        if not was_unlocked or after is None or after.locked is None:
+        """Call ``on_step_locked`` if a record has locked the closed round, and the round's result changes the model.
+
+        A round is locked when a quorum of validators has sent a ready for the same result. ``step`` is the record's
+        effect on the chain's state, while ``model_step`` is the digest of the round's change to the model.
+        """
+        round_before = step.before.closed
+        round_after = step.after.closed
+        was_unlocked = round_before is not None and round_before.locked is None
+        if not was_unlocked or round_after is None or round_after.locked is None:
             return
 
-        model_step = after.locked.result.model_step
+        model_step = round_after.locked.result.model_step
         if model_step is not None:
-            with within(self._traces.readys.get(after.height)):
+            with within(self._traces.readys.get(round_after.height)):
                 self._on_step_locked(model_step)
 
     def _on_recovery(self, state: ChainState) -> None:
@@ -329,10 +355,11 @@ class LedgerService:
         self._closed_state = encode(state.core)
 
     def _on_commit(self, state: ChainState) -> None:
+        """Log a newly certified block, and pass it to the recorder with the state to which it commits."""
         block = state.head
         span = self._traces.start_record(block) if self._is_caught_up else NO_SPAN
-        linked = list_trace_ids(self._traces.updates.list_accepted(block))
-        extra = {"height": state.height, "trace": span.trace, "linked_trace_ids": linked}
+        update_traces = list_trace_ids(self._traces.updates.list_accepted(block))
+        extra = {"height": state.height, "trace": span.trace, "linked_trace_ids": update_traces}
         logger.info("block %d is certified, head %s", state.height, state.head_digest.hex()[:SHOWN_DIGITS], extra=extra)
 
         on_recorded = partial(self._finish_block, self._checkpoints.newest, span)
@@ -361,4 +388,4 @@ class LedgerService:
             except FlobcError as error:
                 logger.warning("Old blocks are not deleted yet: %s", error)
 
-        self._loop.scheduler.submit("history", store, 0, lambda _: None)
+        self._loop.scheduler.submit("history", store, duration_ms=0, done=lambda _: None)

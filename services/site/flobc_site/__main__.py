@@ -7,11 +7,11 @@ import sys
 from argparse import ArgumentParser
 from pathlib import Path
 
-from flobc.extras import exiting_without
+from flobc.extras import exiting_without_extras
 
 PROGRAM = "flobc-site"
 
-with exiting_without(PROGRAM, "services"):
+with exiting_without_extras(PROGRAM, "services"):
     from flobc.adapters.filesystem.site_requests import SiteFiles
     from flobc.studies.site.directory import SiteDirectory, load_document
     from flobc.study_proof.federation import FederationFile

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import TypeVar
 
-from flobc.extras import exiting_without
+from flobc.extras import exiting_without_extras
 
 PROGRAM = "flobc-trainer"
 
-with exiting_without(PROGRAM, "services"):
+with exiting_without_extras(PROGRAM, "services"):
     from flobc.learning.frameworks.thread_limits import prepare_worker
     from flobc.runtime.event_loop import EventLoop
     from flobc.runtime.main import run_service
@@ -21,7 +21,11 @@ S = TypeVar("S", bound=TrainerSettings)
 
 
 def run_program(kind: type[S], run: Callable[[S, EventLoop], None]) -> int:
-    """Read settings of this kind, call ``run`` until a signal stops it, and return the exit code."""
+    """Read the settings, call ``run`` until a signal stops it, and return the exit code.
+
+    This is separate from ``main`` because ``flobc/ops/experimental_trainer.py`` runs the same program with another
+    class of settings (``kind``) and another ``run``.
+    """
     return run_service(PROGRAM, DESCRIPTION, kind, run, prepare_worker=prepare_worker, open_tracer=open_service_tracer)
 
 

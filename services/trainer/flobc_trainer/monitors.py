@@ -12,8 +12,8 @@ from flobc.ports.scheduler import Scheduler
 from flobc.preparation.data_shards import find_nonfinite_training_value
 from flobc.protocol.consensus.state import ChainState
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.health_issues import FILE_NAME, HealthIssues
-from flobc.runtime.participation_monitor import Participation, ShareReview
+from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.participation_monitor import ParticipationMonitor, ShareReview
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import LoadedTrainers
 
@@ -42,15 +42,18 @@ class TrainerMonitors:
         self._scheduler = scheduler
         self._find_nonfinite_value = find_nonfinite_value
         self._review = review
-        self._participations: list[Participation] = []
+        self._participations: list[ParticipationMonitor] = []
 
-    def add_trainer(self, spec: TrainerSpec, state: ChainState) -> Participation:
-        """Start to watch a trainer, and return its monitor. ``state`` names the trainer, unless it asks to join."""
+    def add_trainer(self, spec: TrainerSpec, state: ChainState) -> ParticipationMonitor:
+        """Start to watch a trainer, and return its monitor.
+
+        Messages use the trainer's name in ``state``, or the name in its request if it still has to join the chain.
+        """
         key = spec.identity.public_key
         name = state.get_name(key) if spec.join is None else spec.join.name
         find_nonfinite_value = partial(self._find_nonfinite_value, spec.index)
 
-        participation = Participation(name, key, self._health_issues, self._scheduler, find_nonfinite_value)
+        participation = ParticipationMonitor(name, key, self._health_issues, self._scheduler, find_nonfinite_value)
         self._participations.append(participation)
         return participation
 
@@ -72,31 +75,33 @@ class TrainerMonitors:
 def start_monitors(
     loaded: LoadedTrainers, settings: TrainerSettings, ledger: LedgerPeer, loop: EventLoop
 ) -> TrainerMonitors:
-    """Return the monitors of a trainer service. If its task runs a script, start to watch that too.
+    """Return the monitors of a trainer service. If its task runs a script, start to watch that script too.
 
     Args:
         loaded: The task, whose data is searched if a training diverges, and the trainers' names for messages.
-        settings: Say which shards the trainers have, and where the file of health issues is.
-        ledger: Is asked for its notices about the trainers.
-        loop: Runs the monitors, and has their metrics.
+        settings: The service's settings, with the trainers' shards and the directory for the file of health issues.
+        ledger: The client through which the monitors get a ledger's notices about these trainers.
+        loop: The service's event loop, which runs the monitors and holds their metrics.
     """
     task = loaded.task
-    health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
+    health_issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
     if has_capability(task, ProcessTask):
         _watch_script(task, health_issues, loop.scheduler)
 
     assignment = settings.get_shard_assignment()
-    first_index = loaded.specs[0].index
-    return TrainerMonitors(
-        health_issues,
-        loop.scheduler,
-        find_nonfinite_value=lambda index: find_nonfinite_training_value(task, assignment, index - first_index),
-        review=ShareReview(loaded.names, ledger.list_notices, loop.scheduler, loop.metrics),
-    )
+    first_trainer_index = loaded.specs[0].index
+
+    def find_nonfinite_value(trainer_index: int) -> str | None:
+        # The search needs the trainer's position among those of this process, not its number in the whole system.
+        position_in_process = trainer_index - first_trainer_index
+        return find_nonfinite_training_value(task, assignment, position_in_process)
+
+    review = ShareReview(loaded.names, ledger.list_notices, loop.scheduler, loop.metrics)
+    return TrainerMonitors(health_issues, loop.scheduler, find_nonfinite_value=find_nonfinite_value, review=review)
 
 
 def _watch_script(task: ProcessTask, health_issues: HealthIssues, scheduler: Scheduler) -> None:
     """Report why the task's processes have stopped, now and at regular intervals."""
     causes = " ".join(task.list_stopped())
-    health_issues.update("the script", causes or None)
+    health_issues.update("the script", causes or None)  # None clears the issue
     scheduler.call_later(SCRIPT_WATCH_MS, lambda: _watch_script(task, health_issues, scheduler))

@@ -21,7 +21,7 @@ from functools import partial
 from flobc.adapters.grpc.ledger_client import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import FlobcError, LogLostError, NotFoundError
-from flobc.host.process_memory import keep_freed_models
+from flobc.host.process_memory import FLOAT32_BYTES, keep_freed_models
 from flobc.learning.task_api.capabilities import ProcessTask, has_capability
 from flobc.learning.task_api.task import Vector
 from flobc.node.batched_training import BatchedTraining
@@ -39,18 +39,26 @@ from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Join, MaskingKey, Presence, Status, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.runtime.chain_metrics import StopHeight, count_fetched, describe_rounds, note_height
+from flobc.runtime.chain_metrics import StopHeight, build_fetch_counter, describe_rounds, note_height
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, open_updates
-from flobc.runtime.participation_monitor import Participation
+from flobc.runtime.participation_monitor import ParticipationMonitor
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc_trainer.monitors import TrainerMonitors, start_monitors
 from flobc_trainer.task_setup import KEPT_MODELS, build_batching, build_engine, build_trainer_context, load_trainers
-from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, list_used_keys, open_trainer, recall_headers
+from flobc_trainer.update_spool import (
+    SavedModelFiles,
+    StoredTrainer,
+    TrainerStorage,
+    claim_keys,
+    open_trainer,
+    restore_last_headers,
+)
 
 THREAD_STOP_S = 1.0
 """How long a stopping trainer waits for its sender and its follower."""
@@ -72,73 +80,121 @@ SHORTEST_REPEAT_S = 30.0
 logger = logging.getLogger(__name__)
 
 
-def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = lambda spec, _: spec) -> None:
-    """Run one or several trainers until the loop stops.
+def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer | None = None) -> None:
+    """Load one or several trainers, connect them to the ledgers and to Kafka, and let them train.
+
+    When a signal or an error stops the loop, the trainers tell the validators that they leave, the newest model is
+    saved, and the connections are closed.
 
     Args:
         settings: Where to find the chain, the keys, the data, Kafka and the ledgers.
         loop: The service's event loop. If it stops while the service waits for Kafka, no trainer starts.
-        wrap: Replaces an honest trainer. Only experiments give it.
+        wrap: For experiments only: a function that replaces each honest trainer, for example by an attacker.
 
     Raises:
         FlobcError: After an error that a retry cannot fix.
     """
+    # Load the chain, and the trainers' keys, task and data.
     chain = load_chain(settings)
     genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
     loaded = load_trainers(chain, settings, loop.metrics)
+    _prepare_process(genesis)
 
-    keep_freed_models(4 * genesis.model.size)
-    warm_up_trainer(genesis)  # before it joins, because rounds wait for it from then on
+    with contextlib.ExitStack() as cleanup:
+        cleanup.enter_context(lock_data_directory(settings.data, loop))
 
-    with contextlib.ExitStack() as stack:
-        stack.enter_context(lock_data_directory(settings.data, loop))
-
-        # Blocks and models come from the ledgers.
+        # Connect to the ledgers, from which blocks and models come.
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
-        stack.callback(ledger.close)
-        follower = LightFollower(genesis, ledger, loop.scheduler, list_followed(chain, loaded.specs))
+        cleanup.callback(ledger.close)
+        follower = LightFollower(genesis, ledger, loop.scheduler, list_keys_to_follow(chain, loaded.specs))
         saved_model = SavedModelFiles(settings.data / "model")
-        updater = ModelUpdater(genesis, ledger, saved_model, on_fetch=count_fetched(loop.metrics))
-        stack.callback(updater.save)
+        model_downloader = ModelUpdater(genesis, ledger, saved_model, on_fetch=build_fetch_counter(loop.metrics))
+        cleanup.callback(model_downloader.save)
 
-        # Updates go to Kafka.
-        kafka = settings.build_kafka(f"trainer-{settings.index}")
-        kafka = replace(kafka, linger_s=compute_linger_s(len(loaded.specs)))
-        updates = open_updates(kafka, genesis, loop, keep_updates=settings.keep_updates)
-        if updates is None:
-            return
-        stack.callback(updates.close, WRITER_STOP_S)
+        # Connect to Kafka, to which the updates go.
+        updates_topic = _open_updates_topic(settings, genesis, loop, num_trainers=len(loaded.specs))
+        if updates_topic is None:
+            return  # the loop was stopped while the service waited for Kafka
+        cleanup.callback(updates_topic.close, WRITER_STOP_S)
 
-        # No trainer may sign an update before it knows which one it signed last (ROUND-2).
-        trainers = [open_trainer(settings, follower.state.chain, spec) for spec in loaded.specs]
-        if not recall_headers(list_used_keys(settings, trainers), follower.state.chain, updates, loop):
-            return
+        # Restore what the trainers signed before this start.
+        trainers = _restore_trainers(settings, get_chain_id(genesis), loaded.specs, updates_topic, loop)
+        if trainers is None:
+            return  # the loop was stopped while the service waited for Kafka
 
+        # Build what all trainers share: the monitors, the engine that trains, and the host that drives them.
         monitors = start_monitors(loaded, settings, ledger, loop)
-        engine = build_engine(loaded.task, genesis, follow_models(updater, follower, loop, monitors.on_fetch))
+        models = build_model_store(model_downloader, follower, loop, monitors.on_fetch)
+        engine = build_engine(loaded.task, genesis, models)
         context = build_trainer_context(engine, settings)
         batching = build_batching(engine, loaded.specs, loop)
-        pace = Pace(
-            StopHeight(loop.metrics, chain.limit_rounds(settings.rounds)),
-            min_interval_ms=settings.min_interval_ms,
-            repeats_updates=not settings.keep_updates,
+        pace = _build_pace(chain, settings, loop)
+        host = TrainerHost(
+            chain, context, updates_topic, follower, loop, pace=pace, monitors=monitors, batching=batching
         )
 
-        host = TrainerHost(chain, context, updates, follower, loop, pace=pace, monitors=monitors, batching=batching)
-        for trainer in trainers:
-            host.add_trainer(wrap(trainer.spec, context), trainer.storage)
+        # Train until the loop stops.
+        for spec, storage in trainers:
+            host.add_trainer(spec if wrap is None else wrap(spec, context), storage)
         host.run()
 
 
-def compute_linger_s(trainers: int) -> float:
+def _prepare_process(genesis: Genesis) -> None:
+    """Tune the memory allocator for the model's size, and warm up the code that a trainer runs in each round.
+
+    This happens before the trainers join the chain, because from then on the rounds wait for them.
+    """
+    keep_freed_models(model_bytes=FLOAT32_BYTES * genesis.model.size)
+    warm_up_trainer(genesis)
+
+
+def _open_updates_topic(
+    settings: TrainerSettings, genesis: Genesis, loop: EventLoop, *, num_trainers: int
+) -> Topic | None:
+    """Wait for Kafka and return the updates topic, or None if the loop stops first."""
+    kafka_settings = settings.build_kafka(f"trainer-{settings.index}")
+    kafka_settings = replace(kafka_settings, linger_s=compute_linger_s(num_trainers))
+    return open_updates(kafka_settings, genesis, loop, keep_updates=settings.keep_updates)
+
+
+def _restore_trainers(
+    settings: TrainerSettings, chain_id: bytes, specs: Sequence[TrainerSpec], updates_topic: Topic, loop: EventLoop
+) -> list[StoredTrainer] | None:
+    """Open each trainer's stores on disk, and read its last signed header back from Kafka if the disk has lost it.
+
+    No trainer may sign an update before it knows which one it signed last (ROUND-2).
+
+    Returns:
+        The trainers with their stores, or None if the loop was stopped while this waited for Kafka.
+    """
+    trainers = [open_trainer(settings, chain_id, spec) for spec in specs]
+    header_stores_of_used_keys = claim_keys(settings, trainers)
+    is_restored = restore_last_headers(header_stores_of_used_keys, chain_id, updates_topic, loop)
+    return trainers if is_restored else None
+
+
+def _build_pace(chain: ServiceChain, settings: TrainerSettings, loop: EventLoop) -> Pace:
+    return Pace(
+        stop_height=StopHeight(loop.metrics, chain.limit_rounds(settings.rounds)),
+        min_interval_ms=settings.min_interval_ms,
+        repeats_updates=not settings.keep_updates,
+    )
+
+
+def compute_linger_s(num_trainers: int) -> float:
     """Return how long an update waits for those of the other trainers of its process, to share a request to Kafka."""
-    return min(SPOOL_S * (trainers - 1), LONGEST_LINGER_S)
+    return min(SPOOL_S * (num_trainers - 1), LONGEST_LINGER_S)
 
 
-def list_followed(chain: ServiceChain, specs: Sequence[TrainerSpec]) -> list[bytes]:
-    """Return the keys whose part of the state this process needs, or an empty list for the whole state (CHAIN-47)."""
-    if chain.study is not None:  # each site checks that no stranger trains
+def list_keys_to_follow(chain: ServiceChain, specs: Sequence[TrainerSpec]) -> list[bytes]:
+    """Return the public keys whose entries in the chain's state this process must download (CHAIN-47).
+
+    These are the keys of its trainers and of their invitations. An empty list makes the follower download the whole
+    state.
+    """
+    if chain.study is not None:
+        # A site needs the whole state, to check that no trainer from outside the study takes part.
         return []
 
     invite_keys = set()
@@ -148,10 +204,14 @@ def list_followed(chain: ServiceChain, specs: Sequence[TrainerSpec]) -> list[byt
     return [spec.identity.public_key for spec in specs] + list(invite_keys)
 
 
-def follow_models(
+def build_model_store(
     updater: ModelUpdater, follower: LightFollower, loop: EventLoop, on_fetch: Callable[[bool], None]
 ) -> FetchedModels:
-    """Return a store that fetches the model of the follower's newest block. Older ones may no longer exist."""
+    """Return a model store that downloads the model of the follower's newest block when it is first needed.
+
+    The store does not download older models, because the ledgers may no longer have them. ``on_fetch`` is called with
+    False when a download starts, and with True when the model has arrived.
+    """
 
     def fetch(digest: bytes) -> Vector | None:
         head = follower.state.head.header
@@ -179,7 +239,9 @@ class Pace:
 
 
 class TrainerHost:
-    """Runs the trainers of one process, which share a follower, a sender and the loop. The methods run on the loop.
+    """The trainer service: runs all trainers of one process, which share a follower, a sender and the loop.
+
+    The methods run on the loop.
 
     Args:
         chain: The chain. If it is a study's, the trainers work only within the study's consents.
@@ -222,33 +284,34 @@ class TrainerHost:
         self._presence_sender = UpdateSender(updates, loop.scheduler, loop.fail)
         self._last_presence: Upload | None = None
 
-        self._services: list[TrainerService] = []
-        self._trained: list[TrainerService] = []  # those whose training has ended since the last step
+        self._trainers: list[HostedTrainer] = []
+        self._just_trained: list[HostedTrainer] = []  # those whose training has ended since the last step
         self._stepped_state: ChainState | None = None
         self._has_started = False
-        self._base_height = -1
+        self._entered_height = -1
         self._next_round_ms = 0
 
     def add_trainer(self, spec: TrainerSpec, storage: TrainerStorage) -> None:
         """Add a trainer, which continues from what it stored before a restart. Call this before ``run``."""
         state = self._follower.state
         spooled = storage.list_spooled(state.chain)
-        service = TrainerService(
-            storage.restore(spec, spooled),
-            storage,
-            self._context,
-            self._follower,
-            self._sender,
-            self._loop,
+        trainer = HostedTrainer(
+            spec=storage.restore(spec, spooled),
+            storage=storage,
+            context=self._context,
+            follower=self._follower,
+            sender=self._sender,
+            loop=self._loop,
             participation=self._monitors.add_trainer(spec, state),
             batching=self._batching,
-            on_trained=self._trained.append,
+            on_trained=self._just_trained.append,
         )
-        self._services.append(service)
+        self._trainers.append(trainer)
 
-        # The service cannot know which of these arrived before the restart. Validators ignore duplicates.
+        # It is unknown which updates in the spool reached Kafka before the restart, so all are sent again.
+        # Validators ignore duplicates.
         for payload in spooled:
-            service.store_and_send(payload)
+            trainer.store_and_send(payload)
 
     def run(self) -> None:
         """Follow the chain and let the trainers work until the loop stops.
@@ -266,9 +329,9 @@ class TrainerHost:
         self._follower.start(on_block=self._on_block, on_publish=self._send_request)
 
         self._watch_topic()
-        window_s = compute_updates_window_s(self._follower.state.params.sync)
-        if self._pace.repeats_updates and window_s is not None:
-            self._repeat_updates(window_s)
+        kafka_retention_s = compute_updates_window_s(self._follower.state.params.sync)
+        if self._pace.repeats_updates and kafka_retention_s is not None:
+            self._repeat_updates(kafka_retention_s)
 
         try:
             self._loop.run(step=self._step, on_stop=self._on_stop)
@@ -291,37 +354,48 @@ class TrainerHost:
             return
 
         # While the state stays the same, only a trainer whose training has ended has something new to do.
-        due = self._trained.copy() if state is self._stepped_state else self._services
-        self._trained.clear()
+        trainers_to_step = self._just_trained.copy() if state is self._stepped_state else self._trainers
+        self._just_trained.clear()
         self._stepped_state = state
-        for service in due:
-            if not self._has_started:  # an earlier process may have left in this round, which no block shows yet
-                service.announce(Status.PRESENT)
-            service.step()
+        for trainer in trainers_to_step:
+            if not self._has_started:
+                # Before a restart, the trainer may have left during this round. No block would show that yet.
+                trainer.announce(Status.PRESENT)
+            trainer.step()
         self._has_started = True
 
-        if all(service.has_finished for service in self._services):
+        if all(trainer.has_finished for trainer in self._trainers):
             self._loop.metrics.set("flobc_finished", 1)
-        if self._batching is not None:  # last, so that the batch has the trainings of all trainers
+
+        # The batch starts after all trainers have stepped, so that it contains the trainings of all of them.
+        if self._batching is not None:
             self._batching.start()
 
     def _enter_round(self, height: int) -> bool:
-        """Return whether the trainers may work on this base now. A new base must wait for the next interval."""
+        """Return whether the trainers may now train from the block at ``height``.
+
+        With a minimum interval between rounds, they start on a new block only when that interval has passed since they
+        started on the previous one. The next interval then begins.
+        """
         interval_ms = self._pace.min_interval_ms
-        if not interval_ms or height == self._base_height:
+        if interval_ms == 0 or height == self._entered_height:
             return True
 
         scheduler = self._loop.scheduler
         if scheduler.now_ms < self._next_round_ms:
             return False
 
-        self._base_height = height
+        self._entered_height = height
         self._next_round_ms = scheduler.now_ms + interval_ms
-        scheduler.call_later(interval_ms, lambda: None)  # the loop steps after each event
+        scheduler.call_later(interval_ms, lambda: None)  # an empty event, which makes the loop call ``_step`` again
         return True
 
     def _end_script(self, last_model: bytes) -> None:
-        """Let the task's processes end with the model that has this digest, if the task has started any."""
+        """Give the last model to the user's training script, so that the script can run to its end.
+
+        This happens only once, and only if the task runs a script and the trainers have started. ``last_model`` is the
+        model's digest.
+        """
         script = self._script
         if script is None or not self._has_started or self._is_script_ending:
             return
@@ -331,15 +405,15 @@ class TrainerHost:
             with contextlib.suppress(NotFoundError):  # the service is stopping, or others have continued the chain
                 script.finish(self._context.engine.get_model(last_model))
 
-        self._loop.scheduler.submit("train", finish, 0, lambda _: None)
+        self._loop.scheduler.submit("train", finish, duration_ms=0, done=lambda _: None)
 
     def _on_block(self, state: ChainState) -> None:
         note_height(self._loop.metrics, state.height)
         describe_rounds(self._loop.metrics, state)
 
         self._monitors.on_block(state)
-        for service in self._services:
-            service.on_block(state)
+        for trainer in self._trainers:
+            trainer.on_block(state)
 
     def _send_request(self, record: bytes) -> None:
         """Send a trainer's record to the updates topic, because trainers may not write to the log."""
@@ -349,8 +423,8 @@ class TrainerHost:
             self._last_presence = Upload(request.trainer, [record])
             self._presence_sender.send(self._last_presence, lambda _: None)  # the next block shows if it was lost
         elif isinstance(request, Join | MaskingKey):
-            service = next(each for each in self._services if each.key == request.sender)
-            service.send_request(record, request, self._follower.state.height)
+            trainer = next(hosted for hosted in self._trainers if hosted.key == request.sender)
+            trainer.send_request(record, request, self._follower.state.height)
 
     def _watch_topic(self) -> None:
         """While the chain makes no progress, check that Kafka still has the updates topic.
@@ -385,14 +459,14 @@ class TrainerHost:
         def repeat(last_height: int) -> None:
             height = self._follower.state.height
             if height == last_height and not self._pace.stop_height.is_reached(height):
-                for service in self._services:
-                    service.send_again()
+                for trainer in self._trainers:
+                    trainer.send_again()
             self._loop.scheduler.call_later(delay_ms, lambda: repeat(height))
 
-        repeat(-1)
+        repeat(last_height=-1)  # no block has this height, so the first call only starts the timer
 
     def _on_stop(self) -> None:
-        """Do what must happen before the loop waits for a training that still runs."""
+        """End the script's processes and leave the chain. The loop calls this before it waits for its workers."""
         if self._script is not None:
             self._script.stop_processes()
         self._leave()
@@ -403,15 +477,17 @@ class TrainerHost:
         if not self._has_started or is_over or isinstance(self._loop.failure, LogLostError):
             return
 
-        for service in self._services:
-            service.announce(Status.FAILED if self._loop.has_failed else Status.STOPPED)
+        for trainer in self._trainers:
+            trainer.announce(Status.FAILED if self._loop.has_failed else Status.STOPPED)
 
         if self._last_presence is not None and not self._last_presence.finished.wait(LEAVE_S):
             logger.warning("Kafka did not acknowledge that this trainer leaves, so a round may wait until its deadline")
 
 
-class TrainerService:
-    """Connects one ``TrainerNode`` with its stores and the updates topic. The methods run on the loop.
+class HostedTrainer:
+    """One trainer of a ``TrainerHost``. It connects a ``TrainerNode`` with its stores and the updates topic.
+
+    The methods run on the loop.
 
     Args:
         spec: The trainer, with the headers that it signed before a restart.
@@ -422,7 +498,7 @@ class TrainerService:
         loop: The service's event loop.
         participation: Learns how far each update gets, and reports why none reaches a block.
         batching: Computes its trainings together with those of other trainers, unless it is None.
-        on_trained: Called with this service when a training ends, because it then needs a ``step``.
+        on_trained: Called with this trainer when a training ends, because it then needs a ``step``.
 
     Attributes:
         key: The trainer's public key.
@@ -437,9 +513,9 @@ class TrainerService:
         sender: UpdateSender,
         loop: EventLoop,
         *,
-        participation: Participation,
+        participation: ParticipationMonitor,
         batching: BatchedTraining | None,
-        on_trained: Callable[[TrainerService], None],
+        on_trained: Callable[[HostedTrainer], None],
     ) -> None:
         self.key = spec.identity.public_key
         self._storage = storage
@@ -450,7 +526,8 @@ class TrainerService:
         self._uploads: dict[UpdateHeader, Upload] = {}
         self._training_span: Span = NO_SPAN
 
-        for reason in ("abandoned", "too_stale"):  # a rate misses the first event of a counter that is new
+        # Create the counters at 0, because Prometheus's rate would miss the first increase of a new counter.
+        for reason in ("abandoned", "too_stale"):
             loop.metrics.add("flobc_updates_late_total", 0, reason=reason)
 
         self._node = TrainerNode(
@@ -475,7 +552,7 @@ class TrainerService:
         self._node.step()
 
         if self._node.has_finished:
-            self._storage.mark_finished()  # the last trainer's leave is in no block
+            self._storage.mark_finished()  # on disk, because no block records that the last trainer has left
         elif self._node.has_diverged:
             self._participation.on_useless_training()
         elif self._node.has_spent_budget:
@@ -491,12 +568,13 @@ class TrainerService:
                 upload.cancel()
 
         spool = self._storage.spool
-        expired = [header for header in spool.list_headers() if not self._may_be_decided(header)]
-        spool.drop([compute_update_id(header) for header in expired])
+        expired_headers = [header for header in spool.list_headers() if not self._may_be_decided(header)]
+        spool.drop([compute_update_id(header) for header in expired_headers])
 
+        # An expired update was late if it never reached the log. The trainer's entry in the chain's state shows this,
+        # because it counts the trainer's updates up to the newest one in the log (PRIV-16).
         entry = state.core.trainers.get(self.key)
-        for header in expired:
-            # The entry counts the trainer's updates up to the newest one in the log (PRIV-16).
+        for header in expired_headers:
             if entry is not None and entry.updates < header.updates and entry.last_used_base < header.base_height:
                 self._count_late("too_stale", header.base_height)
 
@@ -508,7 +586,13 @@ class TrainerService:
         self._node.announce(status)
 
     def send_request(self, record: bytes, request: Join | MaskingKey, height: int) -> None:
-        """Publish a request to join or a masking key, and repeat it while the newest block is at ``height``."""
+        """Publish a request to join or a masking key, and repeat it until a new block arrives.
+
+        Args:
+            record: The signed and encoded request.
+            request: The same request, decoded.
+            height: The height of the newest block when the trainer made the request.
+        """
         state = self._follower.state
         if state.height != height:
             return  # the trainer asks again if the new block does not grant it
@@ -528,7 +612,8 @@ class TrainerService:
         spool = self._storage.spool
         for header in spool.list_headers():
             is_own = self._storage.is_own(header, self._follower.state.chain)
-            if header in self._uploads or not is_own or not self._may_be_decided(header):
+            is_being_sent = header in self._uploads
+            if is_being_sent or not is_own or not self._may_be_decided(header):
                 continue
 
             payload = spool.get(compute_update_id(header))
@@ -551,7 +636,7 @@ class TrainerService:
             elif self._may_be_decided(payload.header):
                 self._loop.scheduler.call_later(RETRY_MS, lambda: self.store_and_send(payload, trace))
 
-        self._loop.scheduler.submit("spool", lambda: self._storage.store(payload), 0, finish)
+        self._loop.scheduler.submit("spool", lambda: self._storage.store(payload), duration_ms=0, done=finish)
 
     @contextlib.contextmanager
     def _trace_training(self, duty: Train) -> Iterator[None]:
@@ -567,10 +652,13 @@ class TrainerService:
         self.store_and_send(payload, self._training_span.trace)
 
     def _send(self, payload: Payload, trace: str) -> None:
-        """Send a stored update, with retries while it may be decided."""
+        """Send a stored update to Kafka, and retry for as long as a block can still use it.
+
+        ``trace`` is the trace of the update's training, in which the sending is recorded as a span.
+        """
         header = payload.header
-        update = compute_update_id(header).hex()
-        span = self._loop.tracer.start("publish", trace, update=update, trainer=self.key.hex())
+        update_id = compute_update_id(header).hex()
+        span = self._loop.tracer.start("publish", trace, update=update_id, trainer=self.key.hex())
         upload = Upload(self.key, build_records(payload), span.trace)
         self._uploads[header] = upload
 
@@ -582,7 +670,7 @@ class TrainerService:
 
             if is_sent:
                 span.end()
-                self._on_published(header.base_height, update, span.trace)
+                self._on_published(header.base_height, update_id, span.trace)
             else:
                 span.end(error="not taken")
                 logger.warning("gave up sending an update from base %d, because it is too old now", header.base_height)

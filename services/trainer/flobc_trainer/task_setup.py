@@ -11,7 +11,7 @@ from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.chain.invitations import find_join
 from flobc.config.shard_assignment import ShardAssignment
 from flobc.errors import UsageError
-from flobc.host.process_memory import collecting_rarely
+from flobc.host.process_memory import FLOAT32_BYTES, collecting_rarely
 from flobc.learning.frameworks.pytorch.device import set_device
 from flobc.learning.privacy.accountant import count_affordable
 from flobc.learning.privacy.dp_sgd import require_gradients
@@ -70,14 +70,14 @@ def load_trainers(chain: ServiceChain, settings: TrainerSettings, meter: Meter) 
     """Load the keys, the task and the data of this process's trainers.
 
     Args:
-        chain: Names the task, and the trainers that need not ask to join.
-        settings: Say which trainers run here, and where their keys and data are.
-        meter: Receives each shard's share of the training examples.
+        chain: The chain, whose genesis names the task and the trainers that need not ask to join.
+        settings: Which trainers run here, and where their keys and data are.
+        meter: The metrics, in which each shard's share of the training examples is set.
 
     Raises:
         UsageError: If a key, a name or an invitation is invalid, or if ``load_task`` refuses the task.
     """
-    # Keys come first, so that a wrong one is reported before the data is loaded.
+    # The keys are loaded first, so that a wrong key is reported without waiting for the data.
     identities = {index: chain.load_key("trainer", settings.get_key_path(index)) for index in settings.list_indices()}
     names: dict[bytes, str] = {}
     joins: dict[int, Join | None] = {}
@@ -106,7 +106,9 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
         UsageError: If the task's code or model differs from the chain's. If the chain needs differential privacy, also
             if the task cannot train with it, or if trainers share examples (PRIV-15).
     """
-    reuses_shards = count > settings.shards if settings.own_data else settings.list_indices()[-1] >= settings.shards
+    # With more trainers than shards, the numbers of the shards wrap around, and two trainers get the same shard.
+    needed_shards = count if settings.own_data else settings.list_indices()[-1] + 1
+    reuses_shards = needed_shards > settings.shards
     if genesis.params.privacy.noise and (reuses_shards or settings.partition == "shared"):
         raise UsageError(
             f"This trainer would share its examples with another one, so both would reveal something about them. With "
@@ -118,8 +120,8 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
     task = get_agreed_task(genesis.task, genesis.code)
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
     assignment = settings.get_shard_assignment()
-    divided = build_training_shards(task, assignment)
-    shards = divided.get_training_shards(assignment.index, count)
+    all_shards = build_training_shards(task, assignment)
+    shards = all_shards.get_training_shards(assignment.index, count)
 
     assign_node(task, "trainer", assignment.index, settings.launcher)
     validate_same_model(task, genesis)
@@ -128,25 +130,30 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> Loaded
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
 
-    # A party knows the size of its own data only.
-    shares = {} if settings.own_data else _compute_shares(divided.count_examples(), assignment, count)
+    # A party with its own data does not know how much data the others have, so its share is unknown.
+    shares = {} if settings.own_data else _compute_shares(all_shards.count_examples(), assignment, count)
     return LoadedTask(task, shards, shares)
 
 
 def _compute_shares(sizes: Sequence[int] | None, assignment: ShardAssignment, count: int) -> dict[int, float]:
-    if assignment.partition == "shared":
+    """Return the share of all training examples in each shard of this process, by the shard's number.
+
+    ``sizes`` has the number of examples in every shard, or is None if these numbers are unknown. ``count`` is the
+    number of trainers in this process.
+    """
+    if assignment.partition == "shared":  # every trainer has all examples
         return {0: 1.0}
     if sizes is None:
         return {}
 
-    own = (index % assignment.shards for index in range(assignment.index, assignment.index + count))
+    own_shards = (index % assignment.shards for index in range(assignment.index, assignment.index + count))
     total = sum(sizes)
-    return {shard: sizes[shard] / total for shard in own}
+    return {shard: sizes[shard] / total for shard in own_shards}
 
 
 def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEngine:
     """Return the engine of a trainer. It keeps no more models than the store, however small they are."""
-    model_bytes = 4 * genesis.model.size
+    model_bytes = FLOAT32_BYTES * genesis.model.size
     cache_bytes = 4 * KEPT_MODELS * model_bytes  # an engine uses a quarter of its cache for certified models
     return LearningEngine(task, genesis, models, load_payload=lambda _: None, cache_bytes=cache_bytes)
 
@@ -165,12 +172,12 @@ def build_trainer_context(engine: LearningEngine, settings: TrainerSettings) -> 
             "another chain, or set FLOBC_DP_EPSILON=inf to accept that its updates may reveal its data."
         )
 
-    states = settings.data / "local" / get_chain_id(engine.genesis).hex()
+    states_directory = settings.data / "local" / get_chain_id(engine.genesis).hex()
     return TrainerContext(
         engine,
         settings.seed,
         max_updates=count_affordable(privacy, budget),
-        states=FileLocalStates(states) if is_stateful(engine.task) else None,
+        states=FileLocalStates(states_directory) if is_stateful(engine.task) else None,
     )
 
 

@@ -80,15 +80,19 @@ class TrainerStorage:
         return [payload for payload in payloads if payload is not None and self.is_own(payload.header, chain)]
 
     def restore(self, spec: TrainerSpec, spooled: Sequence[Payload]) -> TrainerSpec:
-        """Return a trainer that starts now, and remembers what it signed and whether it finished before a restart."""
-        signed = [payload.header for payload in spooled]
-        last = self.signed.load()
-        if last is not None:
-            signed.insert(0, last)
+        """Return ``spec`` with what the trainer stored before a restart, and with the current time as its start.
+
+        The trainer gets back its residuals, whether its script had finished, and the headers that it signed: the last
+        one in the header store, and those of the ``spooled`` updates.
+        """
+        signed_headers = [payload.header for payload in spooled]
+        last_header = self.signed.load()
+        if last_header is not None:
+            signed_headers.insert(0, last_header)
 
         return replace(
             spec,
-            signed=signed,
+            signed=signed_headers,
             residuals=self.residuals,
             started_ms=time.time_ns() // 1_000_000,
             has_finished=self.finished is not None and self.finished.exists(),
@@ -108,27 +112,28 @@ class StoredTrainer(NamedTuple):
     storage: TrainerStorage
 
 
-def open_trainer(settings: TrainerSettings, chain: bytes, spec: TrainerSpec) -> StoredTrainer:
-    """Open a trainer's stores for the chain with this id. Each trainer of a process has its own spool.
+def open_trainer(settings: TrainerSettings, chain_id: bytes, spec: TrainerSpec) -> StoredTrainer:
+    """Open a trainer's stores for one chain. Each trainer of a process has its own spool of signed updates.
 
     The caller must have locked the data directory, because unfinished files of a killed process are deleted.
     """
     key = spec.identity.public_key
-    is_alone = settings.trainers_per_process == 1
-    spool = settings.data / ("spool" if is_alone else f"spool-{spec.index}")
-    residuals = settings.data / "residuals" / key.hex()[:16]
+    is_only_trainer = settings.trainers_per_process == 1
+    spool_directory = settings.data / ("spool" if is_only_trainer else f"spool-{spec.index}")
+    residuals_directory = settings.data / "residuals" / key.hex()[:16]
 
-    spool.mkdir(parents=True, exist_ok=True)
-    remove_unfinished(spool)
-    remove_unfinished(residuals)
+    spool_directory.mkdir(parents=True, exist_ok=True)
+    remove_unfinished(spool_directory)
+    remove_unfinished(residuals_directory)
 
-    residual_store = _CachedResiduals if is_alone else FileModels
+    residual_store_class = _CachedResiduals if is_only_trainer else FileModels
     storage = TrainerStorage(
-        spool=FilePayloads(spool),
-        signed=FileLastHeader(settings.data / _SIGNED, chain, key),
-        # A power failure can only leave an older residual in a reused file, which is no worse than losing it.
-        residuals=residual_store(residuals, fsync=False),
-        finished=settings.data / f"finished-{chain.hex()[:16]}-{key.hex()[:16]}",
+        spool=FilePayloads(spool_directory),
+        signed=FileLastHeader(settings.data / _SIGNED, chain_id, key),
+        # Residuals are not flushed. At worst, a power failure leaves an older residual in a reused file, which is no
+        # worse than losing the residual.
+        residuals=residual_store_class(residuals_directory, fsync=False),
+        finished=settings.data / f"finished-{chain_id.hex()[:16]}-{key.hex()[:16]}",
     )
     return StoredTrainer(spec, storage)
 
@@ -183,37 +188,46 @@ class SavedModelFiles:
             raise DataError(f"The file {self._header} is damaged ({error}).") from error
 
 
-def list_used_keys(settings: TrainerSettings, trainers: Sequence[StoredTrainer]) -> list[FileLastHeader]:
-    """Return the header stores of those trainers whose key may have signed an update before this start."""
-    used = []
+def claim_keys(settings: TrainerSettings, trainers: Sequence[StoredTrainer]) -> list[FileLastHeader]:
+    """Mark the trainers' keys as used, by deleting the marks on disk that say that a key has never signed.
+
+    Returns:
+        The header stores of the trainers whose key had no such mark, and so may have signed before this start.
+    """
+    header_stores = []
     for spec, storage in trainers:
-        if not claim_unused(settings.get_key_path(spec.index), spec.identity.public_key):
-            used.append(storage.signed)
-    return used
+        was_unused = claim_unused(settings.get_key_path(spec.index), spec.identity.public_key)
+        if not was_unused:
+            header_stores.append(storage.signed)
+    return header_stores
 
 
-def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topic, loop: EventLoop) -> bool:
-    """Restore the last signed headers from the updates topic, for trainers whose store is empty.
+def restore_last_headers(
+    header_stores: Sequence[FileLastHeader], chain_id: bytes, updates: Topic, loop: EventLoop
+) -> bool:
+    """Restore the last signed headers from the updates topic, for trainers whose header store is empty.
 
     This reads whole partitions, which takes long on a busy chain.
 
     Args:
-        signed: The stores of the trainers' last headers. Those that are empty get what is found.
-        chain: The chain's id. Headers of other chains are ignored.
+        header_stores: The stores of the trainers' last headers. An empty one gets the header that is found.
+        chain_id: The chain's id. Headers of other chains are ignored.
         updates: The updates topic, whose read position this moves.
-        loop: Waits for Kafka while it is unreachable.
+        loop: The service's event loop, through which this waits while Kafka is unreachable.
 
     Returns:
-        False if the loop stopped while it waited.
+        True when the search is complete, or False if the loop was stopped while this waited for Kafka.
     """
-    lost = {each.trainer: each for each in signed if each.load() is None}
+    empty_stores = {store.trainer: store for store in header_stores if store.load() is None}
+    if not empty_stores:
+        return True
 
     def read_back() -> None:
-        for trainer, header in find_last_headers(updates, chain, lost, loop.stopping).items():
+        for trainer, header in find_last_headers(updates, chain_id, empty_stores, loop.stopping).items():
             logger.info(
                 "recovered the header of its update from base %d; if the rest was lost, this trainer misses that round",
                 header.base_height,
             )
-            lost[trainer].save(header)
+            empty_stores[trainer].save(header)
 
-    return not lost or loop.wait_for("Kafka", read_back)
+    return loop.wait_for("Kafka", read_back)

@@ -57,7 +57,7 @@ class LogRecovery:
         self._loop = loop
 
         self._to_restore = _load_round(path, follower.state.chain)
-        self._stored = (0, True) if self._to_restore is None else self._to_restore.progress
+        self._stored_progress = (0, True) if self._to_restore is None else self._to_restore.progress
         self._stored_header = None if self._to_restore is None else compute_header_digest(self._to_restore.header)
         self._keeper = LockKeeper(follower.state)
         self._is_writing = False
@@ -77,7 +77,7 @@ class LogRecovery:
         if locked_height != seal.height:
             raise LocalProtocolError("CHAIN-22", "a seal of the locked round", f"one of height {seal.height}")
 
-        if self._stored == self._keeper.progress and self._stored_header != seal.header:
+        if self._stored_progress == self._keeper.progress and self._stored_header != seal.header:
             # After a lost log, the stored round may be an abandoned one of this height, which was never sealed here.
             self._store()
         self.store_newest()
@@ -90,18 +90,19 @@ class LogRecovery:
         Raises:
             OSError: If the disk does not take it.
         """
-        if self._keeper.progress > self._stored:
+        if self._keeper.progress > self._stored_progress:
             self._store()
 
     def _store(self) -> None:
-        locked = self._keeper.build()
-        if locked is None:
+        """Write the newest locked round to the file, if there is one and this validator is among its ``senders``."""
+        locked_round = self._keeper.build()
+        if locked_round is None:
             return
 
-        if self._identity.public_key in locked.senders:
-            write_atomically(self._path, [encode(locked)])
-        self._stored = locked.progress
-        self._stored_header = compute_header_digest(locked.header)
+        if self._identity.public_key in locked_round.senders:
+            write_atomically(self._path, [encode(locked_round)])
+        self._stored_progress = locked_round.progress
+        self._stored_header = compute_header_digest(locked_round.header)
 
     def load(self, validator: bytes) -> Seal | None:
         """Return the validator's last seal, or None."""
@@ -112,28 +113,29 @@ class LogRecovery:
 
         The follower must have read the log to its end.
         """
-        locked = self._to_restore
-        if locked is None or not is_behind(self._follower.state, locked):
+        locked_round = self._to_restore
+        if locked_round is None or not is_behind(self._follower.state, locked_round):
             self._to_restore = None
             return True
 
         if not self._is_writing:
             self._is_writing = True
-            self._write_to_log(locked)
+            self._write_to_log(locked_round)
         return False
 
-    def _write_to_log(self, locked: LockedRound) -> None:
+    def _write_to_log(self, locked_round: LockedRound) -> None:
+        """Append a stored round to the log: its signed pieces, the readys that locked it, and any seals."""
         logger.warning(
             "The log does not lead to block %d, which this validator has stored, so Kafka has lost records or is "
             "another one. Writing that block's round to this log; the chain continues here when a quorum of "
             "validators uses it.",
-            locked.header.height,
+            locked_round.header.height,
         )
 
-        pieces = split_round(self._follower.state.chain, self._identity.public_key, locked)
+        pieces = split_round(self._follower.state.chain, self._identity.public_key, locked_round)
         records: list[Record] = [sign(piece, self._identity) for piece in pieces]
-        records += locked.readys
-        records += locked.certificate
+        records += locked_round.readys
+        records += locked_round.certificate
 
         answers = [self._log.append(b"", encode_record(record)) for record in records]
         answers[-1].add_done_callback(self._on_answer)
@@ -150,12 +152,13 @@ class LogRecovery:
         self._is_writing = False
 
 
-def _load_round(path: Path, chain: bytes) -> LockedRound | None:
+def _load_round(path: Path, chain_id: bytes) -> LockedRound | None:
+    """Return the round in the file, or None if there is no file or the round belongs to another chain."""
     data = read_regular(path, MAX_PIECES * PIECE_BYTES)
     try:
-        locked = None if data is None else decode(LockedRound, data)
+        locked_round = None if data is None else decode(LockedRound, data)
     except RemoteProtocolError as error:
         raise DataError(
             f"The file {path} is damaged ({error}); delete it if Kafka still has the chain's log."
         ) from error
-    return locked if locked is not None and locked.header.chain == chain else None
+    return locked_round if locked_round is not None and locked_round.header.chain == chain_id else None

@@ -191,12 +191,13 @@ class ScoringProcesses:
         """
         self._catch_up()
 
-        # Workers need no votes, of which there are as many as trainers times validators.
+        # The votes are removed before the duty is sent to the workers, which do not need them. There is one vote for
+        # each pair of a trainer and a validator.
         scoring = replace(duty.scoring, updates=EMPTY_BODY, body=replace(duty.scoring.body, votes=()))
         duty = replace(duty, scoring=scoring)
 
         headers = scoring.scored_headers
-        cosines = None
+        cosines = None  # the first worker then computes all cosines itself
         if self._is_worth_dividing(len(headers)) and not scoring.params.scoring.is_plugin:
             self._add_in_parts(_Round(scoring.params, scoring.body, duty.parent, scoring.restart))
             directions = self._call(_find_directions, duty)
@@ -232,21 +233,29 @@ class ScoringProcesses:
 
     def _is_worth_dividing(self, updates: int) -> bool:
         """Return whether it pays to let all workers add and compare this many updates."""
-        return 1 < len(self._workers) <= updates // FEWEST_DIVIDED and self._genesis.model.size <= LARGEST_DIVIDED
+        num_workers = len(self._workers)
+        has_enough_updates = num_workers <= updates // FEWEST_DIVIDED
+        return num_workers > 1 and has_enough_updates and self._genesis.model.size <= LARGEST_DIVIDED
 
-    def _add_in_parts(self, wanted: _Round) -> None:
-        """Let each worker add its own updates, and the first one keep the round's model, if that is a sum."""
-        summands = self._call(_list_summands, wanted)
+    def _add_in_parts(self, round_inputs: _Round) -> None:
+        """Compute the round's weighted sum on all workers, and leave the round's model in the first worker's cache.
+
+        Each worker adds the updates of its own trainers. Nothing happens if the aggregation rule is not a sum, or if
+        the first worker has the model already.
+        """
+        summands = self._call(_list_summands, round_inputs)
         if not summands:
             return
 
-        places = self._divide([summand.header for summand in summands])
-        parts = {worker: [summands[place] for place in own] for worker, own in places.items()}
+        positions_by_worker = self._divide([summand.header for summand in summands])
+        summands_by_worker = {
+            worker: [summands[position] for position in positions] for worker, positions in positions_by_worker.items()
+        }
 
-        # Each worker needs the peaks of all workers before it can add exactly.
-        peaks = self._call_each(_find_peaks, {worker: (part,) for worker, part in parts.items()})
-        sums = self._call_each(_add, {worker: (part, peaks) for worker, part in parts.items()})
-        self._call(_combine, wanted, peaks, sums)
+        # To add exactly, each worker first needs the peaks of all workers: the largest magnitude of each coordinate.
+        peaks = self._call_each(_find_peaks, {worker: (part,) for worker, part in summands_by_worker.items()})
+        sums = self._call_each(_add, {worker: (part, peaks) for worker, part in summands_by_worker.items()})
+        self._call(_combine, round_inputs, peaks, sums)
 
     def measure_triggers(self, model: bytes) -> list[TriggerResult]:
         """Return what this validator's triggers do to the certified model with this digest.
@@ -264,8 +273,10 @@ class ScoringProcesses:
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models and steps except these, and except the vectors that ``_catch_up`` still needs."""
-        needed = [parent.vectors for block, parent, _ in tuple(self._certified) if not self._has_vectors(block.header)]
-        self._models.keep_only(digests.union(*needed))
+        parent_vectors = [
+            parent.vectors for block, parent, _ in tuple(self._certified) if not self._has_vectors(block.header)
+        ]
+        self._models.keep_only(digests.union(*parent_vectors))
         self._steps.keep_only(digests)
 
     def on_certified(self, block: Block, parent: Header, params: ChainParams) -> None:
@@ -276,16 +287,17 @@ class ScoringProcesses:
         return all(map(self._models.has, header.vectors))
 
     def _catch_up(self) -> None:
-        """Aggregate the newest blocks if a quorum was faster, because updates are much smaller than whole vectors.
+        """Compute the models of the newest blocks that were certified before this validator had aggregated them.
 
-        Otherwise a validator that once was late would fetch so much that it would be late in every round.
+        The validator could fetch these models from others, but the updates that it already has are much smaller. A
+        validator that was late once would otherwise fetch so much that it would be late in every round.
         """
         with self._catching_up:
-            recent = tuple(self._certified)  # a copy, because the loop appends to it
-            if not recent or self._has_vectors(recent[-1].block.header):
+            recent_blocks = tuple(self._certified)  # a copy, because the loop appends to it
+            if not recent_blocks or self._has_vectors(recent_blocks[-1].block.header):
                 return
 
-            for certified in recent:
+            for certified in recent_blocks:
                 block = certified.block
                 if not self._has_vectors(certified.parent) or self._has_vectors(block.header):
                     continue
@@ -321,25 +333,38 @@ class ScoringProcesses:
                 pool.kill()
 
     def _divide(self, headers: Sequence[UpdateHeader]) -> dict[int, list[int]]:
-        """Return the places of these updates by worker. New trainers go to the workers in turn."""
-        places: dict[int, list[int]] = {}
+        """Return, for each worker, the positions in ``headers`` of the updates that belong to that worker.
+
+        All updates of a trainer belong to the same worker. New trainers are assigned to the workers in turn.
+        """
+        positions_by_worker: dict[int, list[int]] = {}
         with self._lock:
-            for place, header in enumerate(headers):
+            for position, header in enumerate(headers):
                 worker = self._worker_of.setdefault(header.trainer, len(self._worker_of) % len(self._workers))
-                places.setdefault(worker, []).append(place)
-        return places
+                positions_by_worker.setdefault(worker, []).append(position)
+        return positions_by_worker
 
     def _map(
         self, work: Callable[..., list[T]], items: Sequence[object], headers: Sequence[UpdateHeader], argument: object
     ) -> list[T]:
-        """Give each worker the items of its own updates, and return one result for each item, in their order."""
-        places = self._divide(headers)
-        jobs = {worker: ([items[place] for place in own], argument) for worker, own in places.items()}
+        """Divide ``items`` among the workers, and return one result for each item, in the order of the items.
+
+        Args:
+            work: The job. Each worker calls it with the list of its own items, and with ``argument``.
+            items: One item for each update.
+            headers: The header of each item's update, whose trainer determines the worker.
+            argument: A value that all workers get.
+        """
+        positions_by_worker = self._divide(headers)
+        jobs = {
+            worker: ([items[position] for position in positions], argument)
+            for worker, positions in positions_by_worker.items()
+        }
 
         results: dict[int, T] = {}
-        for own, part in zip(places.values(), self._call_each(work, jobs), strict=True):
-            results.update(zip(own, part, strict=True))
-        return [results[place] for place in range(len(items))]
+        for positions, worker_results in zip(positions_by_worker.values(), self._call_each(work, jobs), strict=True):
+            results.update(zip(positions, worker_results, strict=True))
+        return [results[position] for position in range(len(items))]
 
     def _call_all(self, work: Callable[[], T]) -> list[T]:
         """Run a job without arguments on every worker at the same time."""
@@ -347,7 +372,10 @@ class ScoringProcesses:
 
     def _call_each(self, work: Callable[..., T], arguments: Mapping[int, tuple[object, ...]]) -> list[T]:
         """Run a job on each of these workers at the same time, and return the results in the same order."""
-        calls = [partial(self._call, work, *own, worker=worker) for worker, own in arguments.items()]
+        calls = [
+            partial(self._call, work, *worker_arguments, worker=worker)
+            for worker, worker_arguments in arguments.items()
+        ]
         if len(calls) <= 1:
             return [call() for call in calls]
 
@@ -359,14 +387,14 @@ class ScoringProcesses:
         """Run a job on one worker, which first evicts the updates that were settled since its last job."""
         with self._lock:
             pool = self._workers[worker]
-            settled = tuple(self._settled[worker])
+            settled_updates = tuple(self._settled[worker])
             self._settled[worker].clear()
             if self._closed:
                 raise TransientError("The scoring processes are closed.", RETRY_S)
 
         try:
             with self._metrics.time_job(work.__name__.strip("_")):
-                result: T = pool.call(_do, get_current_trace(), settled, work, *arguments)
+                result: T = pool.call(_do, get_current_trace(), settled_updates, work, *arguments)
                 return result
         except (WorkerDied, CancelledError) as error:
             self._replace(pool)
@@ -467,8 +495,10 @@ def _drop_sessions() -> None:
     _worker.engine.reader.drop_old_sessions()
 
 
-def _list_summands(wanted: _Round) -> list[Summand]:
-    return _worker.engine.list_summands(wanted.params, wanted.body, wanted.parent, restart=wanted.restart)
+def _list_summands(round_inputs: _Round) -> list[Summand]:
+    return _worker.engine.list_summands(
+        round_inputs.params, round_inputs.body, round_inputs.parent, restart=round_inputs.restart
+    )
 
 
 def _find_peaks(summands: Sequence[Summand]) -> Vector:
@@ -479,8 +509,10 @@ def _add(summands: Sequence[Summand], peaks: Sequence[Vector]) -> Float64s:
     return _worker.engine.compute_partial_sum(summands, peaks)
 
 
-def _combine(wanted: _Round, peaks: Sequence[Vector], sums: Sequence[Float64s]) -> None:
-    _worker.engine.build_round(wanted.params, wanted.body, wanted.parent, restart=wanted.restart, sums=(peaks, sums))
+def _combine(round_inputs: _Round, peaks: Sequence[Vector], sums: Sequence[Float64s]) -> None:
+    _worker.engine.build_round(
+        round_inputs.params, round_inputs.body, round_inputs.parent, restart=round_inputs.restart, sums=(peaks, sums)
+    )
 
 
 def _find_directions(duty: Assess) -> list[Vector]:

@@ -19,6 +19,7 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.host.process_memory import (
+    FLOAT32_BYTES,
     RELEASE_S,
     keep_freed_memory,
     keep_freed_models,
@@ -98,7 +99,7 @@ def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 
     renew_default_generators()  # forks would all draw the same numbers
     keep_freed_memory()
-    keep_freed_models(4 * genesis.model.size)
+    keep_freed_models(model_bytes=FLOAT32_BYTES * genesis.model.size)
 
     try:
         worker = _load_worker(settings, genesis)
@@ -112,6 +113,7 @@ def start_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker
 
 
 def _load_worker(settings: ValidatorSettings, genesis: Genesis) -> ScoringWorker:
+    """Load the chain's task and the validator's shard, check them against the chain, and build the scorer."""
     set_device(settings.device)
     task = get_agreed_task(genesis.task, genesis.code)
     allow_rules(settings.allow_rules.split(","))
@@ -163,9 +165,9 @@ def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSetting
     if models.has(genesis.initial_model):
         return
 
-    first = compute_first_model(task, genesis.model, settings.seed)
-    if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
-        models.put(genesis.initial_model, first)
+    first_model = compute_first_model(task, genesis.model, settings.seed)
+    if compute_model_digest(first_model, genesis.model.chunk_size) == genesis.initial_model:
+        models.put(genesis.initial_model, first_model)
     else:
         logger.warning(
             "The task computes another first model here than the chain has, so this validator fetches it from the "

@@ -59,11 +59,11 @@ from flobc.protocol.roles.optimizer_access import (
 )
 from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.protocol.sync_schemes import get_target
-from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
+from flobc.runtime.chain_metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, set_initial_chain_metrics
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
-from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, FILE_NAME, HealthIssues
-from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_validator_start
+from flobc.runtime.health_issues import BACKDOORS_FILE_NAME, ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.log_start_position import Snapshot, Snapshots, StartPosition, find_validator_start
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
@@ -86,82 +86,85 @@ logger = logging.getLogger(__name__)
 
 
 def run_validator(settings: ValidatorSettings, loop: EventLoop, pools: PoolFactory | None = None) -> None:
-    """Run a validator until the loop stops.
+    """Load a validator, start its scoring processes and its server, connect it to Kafka, and let it validate.
+
+    When a signal or an error stops the loop, the scoring processes are killed, and the topics and the server are
+    closed.
 
     Args:
         settings: Where to find the chain, the key, the data, Kafka and the other validators.
         loop: The service's event loop. It may also stop while the service waits for Kafka.
-        pools: Builds the scoring processes, and may hold one that was forked before any thread started.
+        pools: The factory of the scoring processes. It may hold a process that was forked before any thread started.
 
     Raises:
         FlobcError: After an error that a retry cannot fix.
     """
-    chain, settings = _load_chain(settings)
+    # Load the chain and the validator's key.
+    chain = load_chain(settings)
     genesis = chain.genesis
+    _require_chain_code(genesis)
+    settings = _default_to_one_shard_per_validator(settings, genesis)
     loop.metrics.set("flobc_ready", 0)
     identity = chain.load_key("validator", settings.key)
 
-    with ExitStack() as stack:
-        stack.enter_context(lock_data_directory(settings.data, loop))
+    with ExitStack() as cleanup:
+        # Open what the validator stored before this start.
+        cleanup.enter_context(lock_data_directory(settings.data, loop))
         stores = open_stores(settings, genesis)
-        snapshots = Snapshots(settings.data / "snapshot", loop)
-        snapshot = snapshots.load(get_chain_id(genesis))
-        announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
+        snapshot_store = Snapshots(settings.data / "snapshot", loop)
+        last_snapshot = snapshot_store.load(get_chain_id(genesis))
+        last_height = 0 if last_snapshot is None else last_snapshot.checkpoint.height
+        set_initial_chain_metrics(loop.metrics, genesis, last_height)
 
+        # Start the processes that score and aggregate updates.
         health = _Health(chain, identity, settings, loop)
         scorer = ScoringProcesses(settings, genesis, loop.metrics, pools, on_nonfinite_loss=health.on_nonfinite_loss)
-        stack.callback(scorer.close)
+        cleanup.callback(scorer.close)
 
-        # The server starts before Kafka answers, and reports that it is not ready.
+        # Serve the stores to other nodes. The server starts before Kafka answers, and reports that it is not ready.
         access = VectorAccess(genesis, runs_plugins=bool(settings.allow_rules))
-        server = _build_server(settings, genesis, stores, snapshots, access, loop)
-        stack.callback(server.stop, SERVER_STOP_S)
+        server = _build_server(settings, genesis, stores, snapshot_store, access=access, loop=loop)
+        cleanup.callback(server.stop, SERVER_STOP_S)
         address = server.start(settings.listen)
         logger.info("serving payloads, steps and models on %s", address)
 
-        kafka = settings.build_kafka(f"validator-{settings.index}")
-        topics = open_topics(kafka, genesis, loop, keep_updates=settings.keep_updates)
+        # Connect to Kafka, and find out where to continue in its topics.
+        kafka_settings = settings.build_kafka(f"validator-{settings.index}")
+        topics = open_topics(kafka_settings, genesis, loop, keep_updates=settings.keep_updates)
         if topics is None:
-            return
-        stack.callback(topics.close, STOP_S)
-        start = _wait_for_start(settings, genesis, identity, topics, snapshot, loop)
+            return  # the loop was stopped while the service waited for Kafka
+        cleanup.callback(topics.close, STOP_S)
+        start = _find_start_position(settings, genesis, identity, topics, snapshot=last_snapshot, loop=loop)
         if start is None:
-            return
+            return  # the loop was stopped while the service waited for the log
 
-        parts = ServiceParts(
-            chain=chain,
-            identity=identity,
-            scorer=scorer,
-            payloads=stores.payloads,
-            seals=stores.seals,
-            caches=scorer,
-            topics=topics,
-            snapshots=snapshots,
-            start=start,
-            round_path=settings.data / "seals" / "round",
-            keep_payloads=settings.keep_payloads,
-            rounds=settings.rounds,
-            reading=None if stores.reading is None else replace(stores.reading, drop_sessions=scorer.drop_sessions),
-            best_path=settings.data / "best" if chain.study else None,
+        # Build the service.
+        parts = _collect_parts(
+            settings, chain, identity, stores, scorer=scorer, topics=topics, snapshots=snapshot_store, start=start
         )
         on_certified = _build_block_handler(scorer, settings, loop)
         service = ValidatorService(parts, loop, on_membership=health.on_membership, on_certified=on_certified)
+        access.attach(service)
 
-        access.start(service)
+        # Not earlier: a start with a wrong genesis must fail before it can delete the validator's secrets.
         drop_unused_secrets(settings, genesis, stores.reading)
-        _serve(service, scorer, server, loop)
+
+        # Validate until the loop stops.
+        _run_until_stopped(service, scorer, server, loop)
 
 
-def _load_chain(settings: ValidatorSettings) -> tuple[ServiceChain, ValidatorSettings]:
-    """Return the chain, and the settings with their number of shards. Refuse other code than the chain's."""
-    chain = load_chain(settings)
-    genesis = chain.genesis
+def _require_chain_code(genesis: Genesis) -> None:
+    """Refuse to start if the task's code differs from the chain's, or if a rule of the chain cannot be used here.
 
-    # Now, because a scoring process reports other code only after the first messages are sent.
+    The scoring processes check this too, but they would report it only after the validator has sent its first messages.
+    """
     validate_same_code(genesis.task, genesis.code)
     require_rules(genesis.params)
 
-    return chain, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
+
+def _default_to_one_shard_per_validator(settings: ValidatorSettings, genesis: Genesis) -> ValidatorSettings:
+    """Return the settings with the number of validators in the genesis as ``shards``, unless that is set."""
+    return settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
 
 
 def _build_server(
@@ -169,10 +172,14 @@ def _build_server(
     genesis: Genesis,
     stores: ValidatorStores,
     snapshots: Snapshots,
+    *,
     access: VectorAccess,
     loop: EventLoop,
 ) -> BlobServer:
-    """Return the validator's gRPC server. It reports that it is not ready."""
+    """Return the gRPC server from which other nodes fetch this validator's payloads, steps, models and checkpoint.
+
+    The server is not started yet, and its health check reports that it is not ready.
+    """
     server = BlobServer(
         genesis,
         stores.payloads,
@@ -181,34 +188,72 @@ def _build_server(
         meter=loop.metrics,
         tracer=loop.tracer,
         get_checkpoint=snapshots.get_checkpoint,
-        steps=FileSteps(settings.data / "steps"),
+        steps=stores.steps,
         may_read=access.may_read,
     )
     server.set_serving(False)
     return server
 
 
-def _wait_for_start(
+def _find_start_position(
     settings: ValidatorSettings,
     genesis: Genesis,
     identity: Identity,
     topics: Topics,
+    *,
     snapshot: Snapshot | None,
     loop: EventLoop,
-) -> Start | None:
-    """Return where the validator starts to read, or None if the loop stops first."""
+) -> StartPosition | None:
+    """Return where the validator starts to read both topics, or None if the loop stops before that is known.
+
+    The validator continues from its own ``snapshot`` if it can. Otherwise it reads the log from the beginning, or from
+    another validator's checkpoint. The search is repeated while Kafka or a needed checkpoint is unavailable.
+    """
     peers = find_validator_addresses(settings.validators)
     addresses = list(peers() if callable(peers) else peers)
 
-    def ask() -> Checkpoint | None:
+    def ask_for_checkpoint() -> Checkpoint | None:
         if not addresses:
             return None
-        random.shuffle(addresses)  # the first one may be this validator itself, or one that lies
+        random.shuffle(addresses)  # the first address may be this validator's own, or that of a validator that lies
         with closing(BlobClient(addresses, settings.build_tls())) as client:
             return client.get_checkpoint()
 
-    find_start = partial(find_validator_start, genesis, topics, snapshot, ask, identity.public_key)
+    find_start = partial(find_validator_start, genesis, topics, snapshot, ask_for_checkpoint, identity.public_key)
     return loop.wait_for_result("The log", find_start)
+
+
+def _collect_parts(
+    settings: ValidatorSettings,
+    chain: ServiceChain,
+    identity: Identity,
+    stores: ValidatorStores,
+    *,
+    scorer: ScoringProcesses,
+    topics: Topics,
+    snapshots: Snapshots,
+    start: StartPosition,
+) -> ServiceParts:
+    """Return the parts of a ``ValidatorService`` that works with the stores on disk and with scoring processes."""
+    # When a key for decrypting updates is deleted, the scoring processes must forget what they derived from it.
+    reading = None if stores.reading is None else replace(stores.reading, drop_sessions=scorer.drop_sessions)
+
+    return ServiceParts(
+        chain=chain,
+        identity=identity,
+        scorer=scorer,
+        payloads=stores.payloads,
+        seals=stores.seals,
+        caches=scorer,
+        topics=topics,
+        snapshots=snapshots,
+        start=start,
+        round_path=settings.data / "seals" / "round",
+        keep_payloads=settings.keep_payloads,
+        rounds=settings.rounds,
+        reading=reading,
+        best_path=settings.data / "best" if chain.study else None,  # only a study keeps its best model
+    )
 
 
 def _build_block_handler(scorer: ScoringProcesses, settings: ValidatorSettings, loop: EventLoop) -> OnCertified:
@@ -222,21 +267,28 @@ def _build_block_handler(scorer: ScoringProcesses, settings: ValidatorSettings, 
     return on_certified
 
 
-def _serve(service: ValidatorService, scorer: ScoringProcesses, server: BlobServer, loop: EventLoop) -> None:
-    """Run the service until the loop stops. It is ready when it has read the log and a scoring process has started."""
-    missing = {"log", "scorer"}
+def _run_until_stopped(
+    service: ValidatorService, scorer: ScoringProcesses, server: BlobServer, loop: EventLoop
+) -> None:
+    """Run the service until the loop stops.
+
+    The server and the metrics report that the validator is ready once it has read the log to its end, and the scoring
+    processes have loaded their task and shard.
+    """
+    unready_parts = {"log", "scorer"}
 
     def mark_ready(part: str) -> None:
-        missing.discard(part)
-        server.set_serving(not missing)
-        loop.metrics.set("flobc_ready", not missing)
+        unready_parts.discard(part)
+        is_ready = not unready_parts
+        server.set_serving(is_ready)
+        loop.metrics.set("flobc_ready", is_ready)
 
-    def on_prepared(steps_per_model: int) -> None:
+    def on_scorer_prepared(steps_per_model: int) -> None:
         service.limit_steps(steps_per_model)
         mark_ready("scorer")
 
     watch_workers(scorer.list_workers, loop)
-    loop.scheduler.submit("prepare", scorer.prepare, 0, on_prepared)
+    loop.scheduler.submit("prepare", scorer.prepare, duration_ms=0, done=on_scorer_prepared)
     service.run(on_caught_up=lambda: mark_ready("log"), on_stop=scorer.close)
 
 
@@ -247,7 +299,7 @@ class _Health:
         self._chain = chain
         self._key = identity.public_key
         self._scheduler = loop.scheduler
-        self._issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
+        self._issues = HealthIssues(loop.metrics, settings.data / ISSUES_FILE_NAME)
         self._name = chain.name_node(self._key, settings.name_node("validator", settings.index))
 
     def on_nonfinite_loss(self, cause: str | None) -> None:
@@ -275,6 +327,7 @@ class ValidatorStores(NamedTuple):
     payloads: FilePayloads
     seals: FileSeals
     reading: ReadingStores | None
+    steps: FileSteps
 
 
 def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStores:
@@ -291,21 +344,22 @@ def open_stores(settings: ValidatorSettings, genesis: Genesis) -> ValidatorStore
 
     models = FileModels(settings.data / "models")
     if settings.initial_model is not None and models.get(genesis.initial_model) is None:
-        first = FileModels(settings.initial_model).get(genesis.initial_model)
-        if first is None:
+        first_model = FileModels(settings.initial_model).get(genesis.initial_model)
+        if first_model is None:
             raise UsageError(
                 f"The chain's first model is not in {settings.initial_model}; correct FLOBC_INITIAL_MODEL."
             )
-        models.put(genesis.initial_model, first)
+        models.put(genesis.initial_model, first_model)
 
-    # No flush is needed for the log or for payloads: Kafka has already acknowledged everything that was read from it.
+    # Payloads need not be flushed to disk, because they were read from Kafka, which has stored them already.
     payloads = FilePayloads(settings.data / "payloads", fsync=False)
     reading = open_reading_stores(settings, genesis)
 
-    # Before a validator seals a block, the secrets of its updates are on disk. So a certified block can be audited.
+    # The secrets that decrypt a block's updates are flushed before its seal, so that a certified block can be audited.
     flush_secrets = _do_nothing if reading is None or reading.secrets is None else reading.secrets.flush
     seals = FileSeals(settings.data / "seals", flush_secrets)
-    return ValidatorStores(models, payloads, seals, reading)
+    steps = FileSteps(settings.data / "steps")
+    return ValidatorStores(models, payloads, seals, reading, steps)
 
 
 def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: ReadingStores | None) -> None:
@@ -335,7 +389,7 @@ def _do_nothing() -> None:
 
 
 class VectorAccess:
-    """Decides which clients may fetch a stored vector (PRIV-19). Before ``start``, only the first model is known.
+    """Decides which clients may fetch a stored vector (PRIV-19). Before ``attach``, only the first model is known.
 
     Args:
         genesis: The chain, whose params say whether the optimiser's state is private.
@@ -346,11 +400,12 @@ class VectorAccess:
         self._genesis = genesis
         self._service: ValidatorService | None = None
 
-        # Not by the params in force: after a restart, the stores can have the state of a rule that a later plan names.
+        # This does not ask whether the params in force name a plug-in rule. After a restart, the stores can already
+        # hold the state of a rule that only a later plan names.
         has_rule_states = runs_plugins and genesis.params.payloads == "encrypted"
         self._has_secrets = has_rule_states or is_optimizer_state_private(genesis.params)
 
-    def start(self, service: ValidatorService) -> None:
+    def attach(self, service: ValidatorService) -> None:
         """Decide by this service's state from now on. The server answers earlier, while the service waits for Kafka."""
         self._service = service
 
@@ -399,7 +454,7 @@ class ServiceParts:
     caches: Prunable
     topics: Topics
     snapshots: Snapshots
-    start: Start
+    start: StartPosition
     round_path: Path
     keep_payloads: bool
     rounds: int = 0
@@ -451,16 +506,24 @@ class ValidatorService:
         self._retention = Retention(parts.caches, pruned_payloads, parts.chain.genesis.initial_model, kept_steps=None)
         self._best = None if parts.best_path is None else BestModelKeeper(parts.best_path, self._retention)
 
-        # The node, and its way to the log.
+        self._build_node()
+        self._build_topic_readers()
+
+    def _build_node(self) -> None:
+        """Build the node, the follower that computes its state from the log, and the outbox that writes its records."""
+        parts = self._parts
+        loop = self._loop
+
         self._outbox = Outbox(parts.topics.log)
         self._follower = LiveFollower(
             TracedLog(self._outbox, self._traces, lambda: self.state),
-            start.state,
+            parts.start.state,
             loop.scheduler,
-            start.offset,
+            parts.start.offset,
             choose_vote_delay_ms=_choose_vote_delay_ms,
             on_failure=loop.fail,
         )
+
         self._recovery = LogRecovery(parts.round_path, parts.seals, parts.identity, self._follower, self._outbox, loop)
         self._node = ValidatorNode(
             Environment(self._follower, loop.scheduler, Durations(0)),
@@ -469,6 +532,7 @@ class ValidatorService:
             seals=self._recovery,
             reading=parts.reading,
         )
+
         self._follower.subscribe(
             on_record=self._on_record,
             on_refused=self._chain_metrics.on_refused,
@@ -477,7 +541,11 @@ class ValidatorService:
             on_closed=lambda state: mark("closed", state.core.height),
         )
 
-        # The readers of both topics.
+    def _build_topic_readers(self) -> None:
+        """Build the threads that pass the log to the follower and the updates to the receiver, and watch them."""
+        parts = self._parts
+        loop = self._loop
+
         self._receiver = Receiver(
             parts.payloads,
             loop.scheduler,
@@ -486,12 +554,14 @@ class ValidatorService:
             relay=self._relay,
             on_begun=self._traces.on_begun,
         )
+
         self._log_reader = TopicReader(
             parts.topics.log, loop.scheduler, self._follower.take, loop.fail, lambda: compute_log_pause_s(self.state)
         )
         self._updates_reader = TopicReader(
             parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, self._get_updates_pause_s
         )
+
         loop.watchdog.watch("The reader of the log", self._log_reader.get_progress)
         loop.watchdog.watch("The reader of updates", self._updates_reader.get_progress)
 
@@ -531,12 +601,17 @@ class ValidatorService:
         self._retention.limit_steps(max(FEWEST_STEPS, steps_per_model))
 
     def _step(self, on_caught_up: Callable[[], None]) -> None:
-        """Start what the validator has to do. The loop calls this after every event."""
+        """Start what the validator has to do. The loop calls this after every event.
+
+        The node works only after the log is read to its end, the log leads to the round that this validator sealed
+        last, and the stored payloads are checked. It stops working at the stop height, or if a study does not allow it.
+        """
         if not self._follower.caught_up:  # the rest of the log may show that the work is done
             return
 
         state = self.state
-        self._parts.start.require_proof(state)  # first, because a wrong offset looks like a log that has lost records
+        # The start position is checked before the log, because a wrong offset looks like a log that has lost records.
+        self._parts.start.require_proof(state)
         if not self._recovery.restore_log():
             return
 
@@ -547,7 +622,8 @@ class ValidatorService:
             on_caught_up()
             logger.info("caught up at height %d", state.height)
 
-        with suppress(OSError):  # the next seal reports a full disk, and is tried again
+        # If the disk is full, storing the next seal reports that and is retried.
+        with suppress(OSError):
             self._recovery.store_newest()
 
         is_member = takes_part(state, self._key)
@@ -568,19 +644,21 @@ class ValidatorService:
             self._has_checked_payloads = True
             self._deliver(headers)
 
-        self._loop.scheduler.submit("check payloads", self._check_stored_payloads, 0, on_checked)
+        self._loop.scheduler.submit("check payloads", self._check_stored_payloads, duration_ms=0, done=on_checked)
 
         is_unconfirmed = self._key in list_unconfirmed(self.state)
         if is_unconfirmed or not takes_part(self.state, self._key):
-            # It will judge only updates from after it has confirmed a plan (CHAIN-15).
+            # A new validator judges only updates from after it has confirmed the plan that adds it (CHAIN-15). So it
+            # skips to the end of the topic.
             self._updates_reader.rewind(self._parts.topics.updates.ends)
         self._updates_reader.start(self._parts.start.updates)
 
     def _check_stored_payloads(self) -> list[UpdateHeader]:
-        """Return the headers of stored payloads that may still be voted on or aggregated. A worker runs this.
+        """Check the payloads on disk after a start, and return the headers of those that are intact and still needed.
 
-        Delete damaged payloads: a power failure may have damaged the newest ones. Also delete payloads of settled
-        updates, unless they must be kept. After a restart, the class ``Retention`` does not know these updates.
+        Damaged payloads are deleted, because a power failure may have damaged the newest ones. Payloads that no round
+        needs any more are deleted too, unless all payloads are kept: ``Retention`` deletes only those that it has seen
+        since this start. A worker thread runs this.
         """
         payloads = self._parts.payloads
         intact = []
@@ -631,6 +709,7 @@ class ValidatorService:
         if self._key not in self.state.validators or not self._has_room(request):
             return
 
+        # Try the request on the current state. ``broken`` names the rule that it would break.
         step = take_record(self.state, encode_record(request))
         if step.broken is None:
             self._follower.publish(step.record)
@@ -656,6 +735,7 @@ class ValidatorService:
         return min(compute_updates_pause_s(self._awaited_updates - self._node.held_updates), longest_s)
 
     def _on_record(self, step: Step) -> None:
+        """Pass a record's effect on the state to all that follow the log, and announce a block that it certified."""
         self._checkpoints.take(step, self._follower.offset)
         self._recovery.on_record(step)
 
@@ -668,6 +748,7 @@ class ValidatorService:
         self._chain_metrics.on_record(step)
 
     def _on_commit(self, state: ChainState) -> None:
+        """After a new block, delete what is no longer needed, log the block, and save a snapshot for a restart."""
         self._retention.on_block(state.head.header)
         self._awaited_updates = get_target(state.params.sync, state.round_view) or 0
         if not self._is_caught_up:

@@ -108,19 +108,22 @@ class TracedLog:
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
         """Append a record. The record's spans end when Kafka acknowledges the record."""
-        if value[0] not in (VOTES, READY, SEAL):
+        record_type = value[0]
+        if record_type not in (VOTES, READY, SEAL):
             return self._outbox.append(key, value)
 
         message = decode_record(value)
         spans = list(self._start(message))
-        # An update's trace travels only with its header. With each vote, it would take 70 times the vote's bytes.
-        sent = spans[: len(message.headers)] if isinstance(message, VoteBatch) else spans
+        # A batch of votes carries only the traces of the updates whose headers it lists. A trace for every vote would
+        # take 70 times the bytes of the vote.
+        spans_in_record = spans[: len(message.headers)] if isinstance(message, VoteBatch) else spans
 
-        answer = self._outbox.append(key, value, [span.trace for span in sent])
+        answer = self._outbox.append(key, value, [span.trace for span in spans_in_record])
         answer.add_done_callback(lambda done: _end(spans, done))
         return answer
 
     def _start(self, message: Record) -> Iterator[Span]:
+        """Start and yield a record's spans: one for each vote of a batch, or one for a ready or a seal."""
         tracer = self._traces.tracer
         traces = self._traces
         if isinstance(message, VoteBatch):

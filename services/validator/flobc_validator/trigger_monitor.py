@@ -38,7 +38,7 @@ class TriggerMonitor:
         self._path = path
         self._waiting: Header | None = None
         self._is_running = False
-        self._found: set[str] = set()
+        self._reported_triggers: set[str] = set()
 
     def on_block(self, header: Header) -> None:
         """Test the model of a certified block, unless a newer one comes before the running test ends."""
@@ -46,6 +46,7 @@ class TriggerMonitor:
         self._start()
 
     def _start(self) -> None:
+        """Test the model of the waiting block on a worker, unless no block waits or a test is running."""
         header = self._waiting
         if header is None or self._is_running:
             return
@@ -66,21 +67,23 @@ class TriggerMonitor:
                 self._report(header.height, results)
             self._start()
 
-        self._scheduler.submit("triggers", attempt, 0, finish)
+        self._scheduler.submit("triggers", attempt, duration_ms=0, done=finish)
 
     def _report(self, height: int, results: Sequence[TriggerResult]) -> None:
-        if results:  # without names, because more people can read metrics than logs
-            self._meter.set("flobc_trigger_effect_ratio", max(item.effect for item in results))
+        """Set the metric, log the backdoors that have appeared or disappeared, and write the file."""
+        # The metric does not name the triggers, because more people can read metrics than logs.
+        if results:
+            self._meter.set("flobc_trigger_effect_ratio", max(result.effect for result in results))
 
-        found = describe_backdoors(results)
-        for name in sorted(found.keys() - self._found):
-            logger.error("Block %d: %s", height, found[name])
-        for name in sorted(self._found - found.keys()):
+        backdoors = describe_backdoors(results)
+        for name in sorted(backdoors.keys() - self._reported_triggers):
+            logger.error("Block %d: %s", height, backdoors[name])
+        for name in sorted(self._reported_triggers - backdoors.keys()):
             logger.info("Block %d: the effect of the trigger %s is small again.", height, name)
-        self._found = set(found)
+        self._reported_triggers = set(backdoors)
 
         with contextlib.suppress(OSError):  # other parts report a full disk
-            if found:
-                self._path.write_text("".join(f"Block {height}: {sentence}\n" for sentence in found.values()))
+            if backdoors:
+                self._path.write_text("".join(f"Block {height}: {sentence}\n" for sentence in backdoors.values()))
             else:
                 self._path.unlink(missing_ok=True)

@@ -19,7 +19,7 @@ from flobc.ops.local.system import ensure_key
 from flobc.ports.telemetry import SILENCE
 from flobc.protocol.messages import encode_record
 from flobc.runtime.health_issues import HealthIssues
-from flobc.runtime.participation_monitor import Participation
+from flobc.runtime.participation_monitor import ParticipationMonitor
 from flobc.runtime.settings import ExplorerSettings, TrainerSettings, read_settings
 from tests.releases.checks import flobc
 from tests.support.dialogue import Chain, build_params, identity
@@ -139,7 +139,7 @@ def test_a_trainer_that_has_lost_its_key_says_once_what_it_is_called(caplog):
     monitors = []
     for trainer in (identity("first volume"), identity("second volume")):
         chain.join(trainer, chain.invite(secret, max_joins=2), secret, "pod-3")
-        monitors.append(Participation("pod-3", trainer.public_key, HealthIssues(SILENCE), scheduler=None))
+        monitors.append(ParticipationMonitor("pod-3", trainer.public_key, HealthIssues(SILENCE), scheduler=None))
 
     for monitor in monitors * 2:
         monitor.on_block(chain.state)

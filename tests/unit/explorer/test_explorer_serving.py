@@ -78,9 +78,9 @@ def test_only_a_public_address_answers_to_any_name(host: str, status: int) -> No
 def test_certificate_and_key_go_together(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLOBC_GENESIS", "genesis")
     monkeypatch.setenv("FLOBC_LEDGERS", "ledger:7100")
-    assert load_settings(ExplorerSettings).get_web_files() is None
+    assert load_settings(ExplorerSettings).get_certificate_and_key() is None
     monkeypatch.setenv("FLOBC_WEB_CERTIFICATE", "web.pem")
     with pytest.raises(UsageError, match="set both, or neither"):
-        load_settings(ExplorerSettings).get_web_files()
+        load_settings(ExplorerSettings).get_certificate_and_key()
     monkeypatch.setenv("FLOBC_WEB_KEY", "web.key")
-    assert load_settings(ExplorerSettings).get_web_files() == (Path("web.pem"), Path("web.key"))
+    assert load_settings(ExplorerSettings).get_certificate_and_key() == (Path("web.pem"), Path("web.key"))

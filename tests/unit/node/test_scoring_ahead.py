@@ -25,7 +25,7 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     scorer = LocalScorer(engine, build_shards(settings, task).validators[0])
     for number in range(5):
         scorer.evaluate_ahead(digest(number), prepared.initial_model)
-    assert [*scorer._evaluated] == [digest(3), digest(4)]
+    assert [*scorer._early_results] == [digest(3), digest(4)]
 
 
 @pytest.mark.parametrize("attack", [[], ["scaling@0.2", "nan@0.2"]])

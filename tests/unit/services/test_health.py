@@ -29,8 +29,8 @@ from flobc.preparation.genesis_builder import prepare_chain
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
-from flobc.runtime.health_issues import FILE_NAME, HealthIssues
-from flobc.runtime.participation_monitor import Participation, compute_quiet_span
+from flobc.runtime.health_issues import ISSUES_FILE_NAME, HealthIssues
+from flobc.runtime.participation_monitor import ParticipationMonitor, compute_quiet_span
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_pool import ScoringProcesses, _explain
 from tests.support.dialogue import Chain, build_joint_params, build_params
@@ -57,10 +57,12 @@ def chain() -> Chain:
     return chain
 
 
-def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Participation, HealthIssues, HandScheduler]:
+def watch(
+    chain: Chain, trainer: int, path: Path | None = None
+) -> tuple[ParticipationMonitor, HealthIssues, HandScheduler]:
     health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
     key = chain.trainers[trainer].public_key
-    actual = Participation(f"trainer-{trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
+    actual = ParticipationMonitor(f"trainer-{trainer}", key, health_issues, scheduler, lambda: "row 3 has nan")  # type: ignore[arg-type]
     actual._first_height = 0
     return actual, health_issues, scheduler
 
@@ -68,7 +70,7 @@ def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Partici
 def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
     chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path = tmp_path / "nodes" / "trainer-0" / FILE_NAME
+    path = tmp_path / "nodes" / "trainer-0" / ISSUES_FILE_NAME
     path.parent.mkdir(parents=True)
     participation, health_issues, scheduler = watch(chain, 0, path)
     for _ in range(3):
@@ -88,7 +90,7 @@ def test_a_cause_is_reported_once_and_until_the_trainer_takes_part_again(
 
 def test_a_spent_privacy_budget_stays_reported(chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """PRIV-17"""
-    path = tmp_path / "nodes" / "trainer-0" / FILE_NAME
+    path = tmp_path / "nodes" / "trainer-0" / ISSUES_FILE_NAME
     path.parent.mkdir(parents=True)
     participation, health_issues, _ = watch(chain, 0, path)
     for _ in range(2):

@@ -73,7 +73,7 @@ def test_a_request_reaches_secrets_and_payloads(tmp_path: Path) -> None:
 
 def test_secrets_are_flushed_before_each_seal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """PRIV-8: what a power failure takes away then belongs to no certified block."""
-    _, _, seals, reading = open_stores(build_settings(tmp_path, keep_updates=True), GENESIS)
+    _, _, seals, reading, _ = open_stores(build_settings(tmp_path, keep_updates=True), GENESIS)
     assert reading is not None
     assert reading.secrets is not None
     steps: list[str] = []

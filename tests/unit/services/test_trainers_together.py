@@ -21,8 +21,8 @@ from flobc.node.batched_training import BatchedTraining
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Status, UpdateHeader, decode_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
-from flobc_trainer.service import TrainerService
-from flobc_trainer.update_spool import recall_headers
+from flobc_trainer.service import HostedTrainer
+from flobc_trainer.update_spool import restore_last_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.selection import slow_except
 from tests.support.services import ENDLESS_MS, TASK, Service, ServiceSimulation, SilentUpdates
@@ -232,7 +232,7 @@ def test_trainers_can_be_stopped_while_they_wait_for_kafka(
     def run(loop: EventLoop) -> None:
         signed = [simulation.open_storage(index).signed for index in TRAINERS]
         chain = get_chain_id(simulation.genesis)
-        ended.append(not recall_headers(signed, chain, simulation.open_topics().updates, loop))
+        ended.append(not restore_last_headers(signed, chain, simulation.open_topics().updates, loop))
 
     service = Service(run)
     wait_until(lambda: "Kafka is not ready" in caplog.text, "waiting for Kafka")
@@ -264,8 +264,8 @@ def test_a_trainer_counts_work_that_misses_its_round(
     late = simulation.identities[0].public_key
     if reason == "abandoned":
         monkeypatch.setattr(BatchedTraining, "start", lambda _: None)
-    send = TrainerService._send
-    monkeypatch.setattr(TrainerService, "_send", lambda self, *rest: self.key == late or send(self, *rest))
+    send = HostedTrainer._send
+    monkeypatch.setattr(HostedTrainer, "_send", lambda self, *rest: self.key == late or send(self, *rest))
     simulation.start_trainers((0,), batched=True)
     simulation.start_trainers((1, 2))
     name = f'flobc_updates_late_total{{reason="{reason}"}}'

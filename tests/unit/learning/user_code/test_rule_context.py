@@ -118,7 +118,7 @@ def test_only_validators_get_the_state_of_an_encrypted_chain():
     header = state.head.header
     page = header.rule_state[0]
     access = VectorAccess(state.genesis, runs_plugins=True)
-    access.start(SimpleNamespace(state=state, certified_models={header.model}))
+    access.attach(SimpleNamespace(state=state, certified_models={header.model}))
     assert [each for each in header.vectors if access.may_read(each, b"")] == [header.model, *header.optimizer.moments]
     assert access.may_read(page, build_credential(result.prepared.validators[0], state.chain, page))
     assert page in list_public_vectors(replace(state.params, payloads="open"), header)
