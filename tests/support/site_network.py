@@ -1,7 +1,7 @@
 """Small servers and plans for tests of a study's network."""
 
 from flobc.host.listeners import listen
-from flobc.studies.site.study_folder import PLAN, Plan, StudyFolder
+from flobc.studies.site.study_folder import PLAN, NodePlan, StudyFolder
 
 
 def echo(connection):
@@ -21,4 +21,4 @@ def write_plan(root, **fields):
     folder = StudyFolder(root)
     folder.create()
     folder.input.mkdir(exist_ok=True)
-    (folder.input / PLAN).write_text(Plan(**plain | fields).model_dump_json())
+    (folder.input / PLAN).write_text(NodePlan(**plain | fields).model_dump_json())

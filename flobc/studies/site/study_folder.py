@@ -57,12 +57,12 @@ _MAX_PROGRESS_BYTES = 1 << 18
 """Enough for the table of the largest federation."""
 
 
-class Plan(BaseModel):
+class NodePlan(BaseModel):
     """What a study's nodes need to know beside its genesis.
 
     Attributes:
         listen: Where the site's validator listens, or None if the site has none.
-        validators: The addresses of all validators, as this site reaches them.
+        validators: The addresses of all validators, as this site reaches them. The site's own validator comes first.
         dp_epsilon: The trainer's privacy budget, or None without noise.
         environment: Variables for all nodes.
         data: The digest of the data set to which the site has consented.
@@ -153,16 +153,16 @@ class StudyFolder:
             data: The digest of the data set to which the site has consented.
         """
         proposed = study.proposed
-        own = proposed.version.get_card(keys.identity.public_key)
-        cards = [card for card in proposed.version.cards if card.name in study.consents]
+        own_card = proposed.version.get_card(keys.identity.public_key)
+        participant_cards = [card for card in proposed.version.cards if card.name in study.consents]
         kafka_variables, kafka_files = _split_access(kafka)
-        plan = _build_plan(study, own.name, {**environment, **kafka_variables}, data)
+        plan = _build_plan(study, own_card.name, environment={**environment, **kafka_variables}, data_digest=data)
 
-        files = {
+        setting_files = {
             "genesis": encode(study.genesis),
             "study": encode_document(build_proof(federation, study)),
-            "grpc_ca": "".join(card.certificate for card in cards).encode(),
-            "grpc_certificate": own.certificate.encode(),
+            "grpc_ca": "".join(card.certificate for card in participant_cards).encode(),
+            "grpc_certificate": own_card.certificate.encode(),
             "grpc_key": keys.tls_key.encode(),
             **kafka_files,
         }
@@ -170,7 +170,7 @@ class StudyFolder:
             PLAN: plan.model_dump_json(indent=2).encode(),
             "trainer.key": encode_key(derive_node_seed(keys.identity, proposed.id, "trainer")).encode(),
             "validator.key": encode_key(derive_node_seed(keys.identity, proposed.id, "validator")).encode(),
-            **{f"files/{name}": content for name, content in files.items()},
+            **{f"files/{name}": content for name, content in setting_files.items()},
         }
 
         shutil.rmtree(self.input, ignore_errors=True)
@@ -186,14 +186,14 @@ class StudyFolder:
         for name, content in kafka_files.items():
             path = self.input / "files" / name
             if path.exists() and path.read_bytes() != content:
-                # Outside ``files``, where the supervisor takes each name for a setting.
+                # The temporary file lies outside ``files``, because the supervisor reads each file there as a setting.
                 renewed = self.input / name
                 renewed.write_bytes(content)
                 renewed.replace(path)
 
-    def read_plan(self) -> Plan:
+    def read_plan(self) -> NodePlan:
         """Return the plan that ``write_input`` has written."""
-        return Plan.model_validate_json((self.input / PLAN).read_bytes())
+        return NodePlan.model_validate_json((self.input / PLAN).read_bytes())
 
     def read_progress(self) -> Progress:
         """Return what the supervisor has reported since its start."""
@@ -250,13 +250,14 @@ class StudyFolder:
 
     def take_updates(self, out: Path) -> bool:
         """Move the auditor's file to ``out`` in a private folder, and return whether it is there now."""
-        taken = self.root / KEPT_UPDATES  # here, the study's code cannot replace it with a link after the check
+        # Move the file out of ``work`` first, so that the study's code cannot replace it with a link after the check.
+        staged_path = self.root / KEPT_UPDATES
         with suppress(FileNotFoundError):
-            (self.work / KEPT_UPDATES).rename(taken)
+            (self.work / KEPT_UPDATES).rename(staged_path)
 
-        if taken.is_file() and not taken.is_symlink():
+        if staged_path.is_file() and not staged_path.is_symlink():
             out.parent.mkdir(0o700, exist_ok=True)
-            taken.rename(out)
+            staged_path.rename(out)
             sync_directory(out.parent)
         return out.exists()
 
@@ -268,32 +269,46 @@ class StudyFolder:
             with suppress(DataError, OSError), open_regular(path) as source, (logs / path.name).open("wb") as copy:
                 shutil.copyfileobj(source, copy)
 
-        # In one step, because a half-deleted folder would look like that of a trainer that has published nothing.
+        # Rename the folder before deleting it. After a crash, a half-deleted folder would otherwise look like that
+        # of a trainer that has published nothing.
         removed = self.root.with_name(f".{self.root.name}")
         self.root.rename(removed)
         shutil.rmtree(removed, ignore_errors=True)
 
 
-def _build_plan(study: StartedStudy, name: str, environment: dict[str, str], data: str) -> Plan:
-    addresses = study.validator_addresses
-    listen = None
-    if name in addresses:
-        host, _, port = addresses[name].rpartition(":")
+def _build_plan(study: StartedStudy, site_name: str, environment: dict[str, str], data_digest: str) -> NodePlan:
+    """Return the plan for one site's nodes, with the validators' addresses as that site reaches them.
+
+    Args:
+        study: The study, with the public addresses of its validators.
+        site_name: The name of the site that runs the nodes.
+        environment: The variables for all nodes.
+        data_digest: The digest of the data set to which the site has consented.
+    """
+    public_addresses = study.validator_addresses
+    validators = [address for name, address in public_addresses.items() if name != site_name]
+
+    listen_address = None
+    if site_name in public_addresses:
+        host, _, port = public_addresses[site_name].rpartition(":")
         is_local = host in ("localhost", "127.0.0.1")
-        listen = f"{'127.0.0.1' if is_local else '[::]'}:{port}"
-        # First, because it is the nearest. A firewall may not route the public address back into the site.
-        addresses = {name: f"127.0.0.1:{port}"} | {other: addresses[other] for other in addresses if other != name}
+        listen_address = f"{'127.0.0.1' if is_local else '[::]'}:{port}"
+
+        # The nodes reach the site's own validator at the loopback address, because a firewall may not route the
+        # public address back into the site. This validator is the nearest, so it comes first in the list.
+        # ``NodePlan.other_validators`` relies on that order.
+        validators.insert(0, f"127.0.0.1:{port}")
 
     proposal = study.proposed.proposal
-    return Plan(
+    return NodePlan(
         dataset=proposal.dataset,
         rounds=proposal.rounds,
         seed=proposal.seed,
-        listen=listen,
-        validators=tuple(addresses.values()),
+        listen=listen_address,
+        validators=tuple(validators),
         dp_epsilon=compute_trainer_budget(study.proposed),
         environment=environment,
-        data=data,
+        data=data_digest,
     )
 
 

@@ -16,7 +16,7 @@ with exiting_without_extras(PROGRAM, "services"):
     from flobc.studies.site.directory import SiteDirectory, load_document
     from flobc.study_proof.federation import FederationFile
     from flobc_site.proxy import build_proxy
-    from flobc_site.sandbox import LocalRunner, compiling_kernels
+    from flobc_site.sandbox import LocalRunner, precompiling_numba_kernels
     from flobc_site.service import exiting_on_error, run_site
 
 
@@ -37,16 +37,24 @@ def main() -> None:
     directory = SiteDirectory(arguments.dir)
     federation = load_document(FederationFile, arguments.federation)
 
-    runner = LocalRunner(directory, build_proxy(directory, federation), _list_kafka_secrets())
+    proxy = build_proxy(directory, federation)
+    runner = LocalRunner(directory, proxy, secrets=_list_kafka_secrets())
+    _warn_if_no_sandbox(directory, runner)
+
+    # A background process compiles the numerical kernels once, so that each study need not compile them again.
+    with precompiling_numba_kernels():
+        inbox = SiteFiles(directory.root)
+        run_site(directory, federation, arguments.id, runner, inbox, metrics_address=arguments.metrics)
+
+
+def _warn_if_no_sandbox(directory: SiteDirectory, runner: LocalRunner) -> None:
+    """Warn the operator if the policy turns the sandbox off, or if the sandbox does not work on this machine."""
     if directory.load_policy().sandbox == "none":
         _warn(
             "With sandbox: none, approved code can read the site's key and all its data sets, and send them anywhere."
         )
     elif runner.sandbox_problem is not None:
         _warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
-
-    with compiling_kernels():
-        run_site(directory, federation, arguments.id, runner, SiteFiles(directory.root), arguments.metrics)
 
 
 def _list_kafka_secrets() -> list[Path]:

@@ -57,8 +57,10 @@ def find_kafka_access(federation: FederationFile, name: str, root: Path) -> Kafk
         write_atomically(ca_path, [version.kafka_ca.encode()])
         defaults["kafka_ca"] = ca_path
 
-    unset = {key: value for key, value in defaults.items() if f"FLOBC_{key.upper()}" not in os.environ}
-    return read_settings(KafkaCommand, **unset)
+    defaults_not_overridden = {
+        key: value for key, value in defaults.items() if f"FLOBC_{key.upper()}" not in os.environ
+    }
+    return read_settings(KafkaCommand, **defaults_not_overridden)
 
 
 def open_board(settings: KafkaSettings, federation_id: bytes) -> Topic:
@@ -69,7 +71,7 @@ def open_board(settings: KafkaSettings, federation_id: bytes) -> Topic:
         UsageError: If Kafka refuses the site.
     """
     name = get_board_name(federation_id)
-    ensure_topic(settings, name, 1, None)
+    ensure_topic(settings, name, 1, None)  # one partition, whose records never expire
     return KafkaTopic(settings, name)
 
 
@@ -124,6 +126,7 @@ class BoardLink:
             self._outbox.append(record)
 
     def _run(self) -> None:
+        """Follow the topic until ``stop``. After an error, record it as the ``problem``, wait, and reopen the topic."""
         while not self._stopping.is_set():
             try:
                 topic = self._open_topic()
@@ -137,14 +140,18 @@ class BoardLink:
                 self._stopping.wait(_RETRY_S)
 
     def _follow(self, topic: Topic) -> None:
-        """Read the topic from its beginning, because it may have been replaced since an error."""
+        """Apply the topic's records to the board and send the outbox, until ``stop`` or an error.
+
+        Reading begins at the first record, because the topic may have been replaced since the last error.
+        """
         board = build_board(self._federation)
-        position = topic.starts()[0]
-        end = topic.ends()[0]
-        sending = []
+        position = topic.starts()[0]  # the topic has only one partition
+        initial_end = topic.ends()[0]
+        pending_sends = []
 
         while not self._stopping.is_set():
-            if position >= end:
+            # Show the board only once all records that existed at the start have been applied.
+            if position >= initial_end:
                 self.problem = None
                 if board is not self.board:
                     self.board = board
@@ -154,11 +161,11 @@ class BoardLink:
             # A record leaves the outbox only after Kafka's client has it, which is what ``is_idle`` promises.
             while self._outbox:
                 record = self._outbox[0]
-                sending.append(topic.append(record.site, encode(record)))
+                pending_sends.append(topic.append(record.site, encode(record)))
                 self._outbox.popleft()
-            for future in [future for future in sending if future.done()]:
-                sending.remove(future)
-                future.result()
+            for future in [future for future in pending_sends if future.done()]:
+                pending_sends.remove(future)
+                future.result()  # raises if Kafka did not take the record
 
             for entry in topic.read(_READ_S):
                 board = apply_record(board, entry.value)

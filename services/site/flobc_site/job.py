@@ -59,7 +59,7 @@ VALIDATION = "validation"
 logger = logging.getLogger("flobc.job")
 
 
-class _MisfitError(Exception):
+class _CheckAbortedError(Exception):
     """The check cannot continue."""
 
 
@@ -102,21 +102,21 @@ class Job:
         parts = (TRAIN, VALIDATION) if self.plan.has_validation else (TRAIN,)
         files = sorted(path for part in parts for path in _list_files(self._data / part / self._proposal.dataset))
 
-        stamps = []
+        file_stamps = []
         for path in files:
             status = path.stat()
-            stamps.append((path, status.st_size, status.st_ctime_ns))
-        if stamps == self._hashed_stamps:
+            file_stamps.append((path, status.st_size, status.st_ctime_ns))
+        if file_stamps == self._hashed_stamps:
             return self._data_digest
 
-        whole = hashlib.sha256()
+        dataset_hash = hashlib.sha256()
         for path in files:
             with path.open("rb") as file:
                 file_digest = hashlib.file_digest(file, "sha256").digest()
-            whole.update(bytes(path.relative_to(self._data)) + b"\0" + file_digest)
+            dataset_hash.update(bytes(path.relative_to(self._data)) + b"\0" + file_digest)
 
-        self._hashed_stamps = stamps
-        self._data_digest = whole.hexdigest()
+        self._hashed_stamps = file_stamps
+        self._data_digest = dataset_hash.hexdigest()
         return self._data_digest
 
     @cached_property
@@ -135,18 +135,19 @@ class Job:
         if has_capability(self.task, PartitionedTask):
             return None
 
-        has_alone = vector is not None and self.plan.trains and self._proposal.compare_alone
+        compares_with_local_training = vector is not None and self.plan.trains and self._proposal.compare_alone
         return measure_site(
             self.task,
             self._splits,
             vector,
             rows="all" if self.plan.is_external else "test",
             min_patients=self.plan.min_patients,
-            alone=self._plan_alone() if has_alone else None,
+            alone=self._plan_training_alone() if compares_with_local_training else None,
         )
 
     def _measure_script(self, trainer: ProcessTask, vector: Vector) -> SiteFigures:
-        trained = trainer.count_training()
+        """Return the statistics of a model whose task is a training script, measured by a validator's copy of it."""
+        num_trained = trainer.count_training()
         trainer.stop_processes()  # a device may have no room for a second model
 
         task, splits = self._open_validator()
@@ -156,40 +157,45 @@ class Job:
                 splits.validation,
                 vector,
                 metric=self._genesis.metric,
-                trained=trained,
+                trained=num_trained,
                 min_patients=self.plan.min_patients,
             )
 
     def check(self) -> Check:
-        """Return what stands in the way of the study. The check ends at its first error."""
-        data = ""
-        rows = ""
-        counted = Check()
+        """Try the study on the site's data, and return the findings, the patient counts and the data's digests.
 
-        with suppress(_MisfitError), self._examining("data"):
-            data = self.hash_data()
+        The first error ends the check, and becomes its last finding.
+        """
+        data_digest = ""
+        rows_digest = ""
+        counts = Check()
+
+        with suppress(_CheckAbortedError), self._examining("data"):
+            data_digest = self.hash_data()
             if self._options and self._proposal.schema:
-                rows = self._check_table(self._options)
+                rows_digest = self._check_table(self._options)
             if self._options and self._proposal.kind == "description":  # this needs no model, and so no torch
-                counted = _count(describe_site(self._options, self.find_data(TRAIN), self.plan.min_patients))
+                counts = _build_check(describe_site(self._options, self.find_data(TRAIN), self.plan.min_patients))
             else:
-                counted = self._check_task()
+                counts = self._check_task()
 
-        return counted.model_copy(update={"findings": tuple(self._findings), "data": data, "rows": rows})
+        return counts.model_copy(update={"findings": tuple(self._findings), "data": data_digest, "rows": rows_digest})
 
     @contextmanager
     def _examining(self, topic: Topic) -> Iterator[None]:
         """Context manager: any error becomes a finding about this topic, and ends the check."""
         try:
             yield
-        except _MisfitError:
+        except _CheckAbortedError:
             raise
         except (Exception, SystemExit) as error:  # the study's own code runs here
             logger.error("the check of the %s has failed", topic, exc_info=error)
-            is_import = any(isinstance(each, ImportError) for each in (error, error.__cause__))
+            is_import_error = any(isinstance(cause, ImportError) for cause in (error, error.__cause__))
             sentence = describe_failure(error)
-            self._findings.append(Finding(topic="packages" if is_import else topic, level="error", sentence=sentence))
-            raise _MisfitError from error
+            self._findings.append(
+                Finding(topic="packages" if is_import_error else topic, level="error", sentence=sentence)
+            )
+            raise _CheckAbortedError from error
 
     def _warn(self, topic: Topic, sentence: str) -> None:
         self._findings.append(Finding(topic=topic, level="warning", sentence=sentence[:MAX_SENTENCE]))
@@ -198,7 +204,8 @@ class Job:
         """Compare the table with the schema, and return the digest of the study's rows."""
         from flobc.studies.site.table_check import TableCheck  # noqa: PLC0415 - a study with code may lack the extra data
 
-        # The site too reads a schema that has passed. Python's limit on nesting depends on the caller; this does not.
+        # Refuse deeply nested JSON here, because the site's own process later parses a schema that has passed the
+        # check. Python's limit on nesting depends on the depth of the call stack, but pydantic's limit is fixed.
         TypeAdapter(object).validate_json(self._proposal.schema)
 
         table = TableCheck(self.find_data(TRAIN) / options.path, Path(SCHEMA), options)
@@ -222,17 +229,17 @@ class Job:
         with self._examining("training"):
             self._rehearse(task)
         with self._examining("model"):
-            first = self._first
+            first_model = self._first_model
         chunk_size = self._genesis.model.chunk_size
-        if self.plan.trains and compute_model_digest(first, chunk_size) != self._genesis.initial_model:
+        if self.plan.trains and compute_model_digest(first_model, chunk_size) != self._genesis.initial_model:
             self._warn(
                 "model",
                 "The task builds another first model here. If no site builds the proposer's, the study cannot begin.",
             )
 
         with self._examining("training"), closing_task(task):
-            trained = self._take_step(first) if self.plan.trains and len(splits.train) else 0
-        return self._count_patients(trained)
+            num_trained = self._try_training_step(first_model) if self.plan.trains and len(splits.train) else 0
+        return self._count_patients(num_trained)
 
     def _check_machine(self) -> None:
         """Check the packages, the devices and the disk space that the study needs."""
@@ -248,21 +255,27 @@ class Job:
             if needed_bytes > shutil.disk_usage(self._inputs).free:
                 self._warn("device", f"A validator needs {show_size(needed_bytes)} for the updates; free disk space.")
 
-    def _count_patients(self, trained: int) -> Check:
-        """Return the study's numbers of patients. A task that shows no examples has stated ``trained`` of them."""
-        figures = self.measure(self._first if self._proposal.kind == "validation" else None)
+    def _count_patients(self, num_trained: int) -> Check:
+        """Return a check with the numbers of patients whom the site would describe, train on and validate on.
+
+        Args:
+            num_trained: The number of examples that the trial training step has reported. It is used only for a task
+                that does not expose its examples.
+        """
+        figures = self.measure(self._first_model if self._proposal.kind == "validation" else None)
         if not self.plan.trains:
             if figures is None:
                 raise DataError("The task keeps its examples to itself, so a site can only train with it.")
-            return _count(figures)
+            return _build_check(figures)
 
         if figures is None:
-            return self._count_validated(Check(patients=trained, trained=trained))
+            return self._count_validated(Check(patients=num_trained, trained=num_trained))
         if self.plan.has_validation:
-            return self._count_validated(_count(figures))
-        return self._limit_to_sample(_count(figures), self.task, self._splits)
+            return self._count_validated(_build_check(figures))
+        return self._limit_to_sample(_build_check(figures), self.task, self._splits)
 
     def _rehearse(self, task: Task) -> None:
+        """Check that the task builds the proposal's model, and try to export that model before any training."""
         validate_same_model(task, self._genesis)
         constants = dict(task.model_info().constants)
         if warning := describe_other_clock(task.name, constants, list_model_constants(self._genesis.model)):
@@ -270,17 +283,19 @@ class Job:
         source = find_source(self.find_data(TRAIN), self._proposal.seed)
         rehearse_export(task, self._genesis.task, self._genesis.model, source)
 
-    def _take_step(self, first: Vector) -> int:
-        """Train on one batch, and return the number of examples that the task states."""
+    def _try_training_step(self, first_model: Vector) -> int:
+        """Train on one batch, and return the number of examples that the task reports for this step."""
         if self._genesis.params.privacy.noise:
             require_gradients(self.task)
         settings = replace(decode_train_settings(self._genesis.training), epochs=None, steps=1).at_round(0)
         batch = self._splits.train[: settings.batch_size]
+        seed = 0
 
         if is_stateful(self.task):
-            result, _ = self.task.train_with_state(first, batch, settings, 0, b"")
+            empty_state = b""
+            result, _ = self.task.train_with_state(first_model, batch, settings, seed, empty_state)
         else:
-            result = self.task.train(first, batch, settings, 0)
+            result = self.task.train(first_model, batch, settings, seed)
 
         if not np.isfinite(result.vector).all():
             raise DataError("One training step gives weights that are not finite; check the data for missing values.")
@@ -289,31 +304,37 @@ class Job:
     def _open_validator(self) -> tuple[Task, Splits]:
         part = VALIDATION if self.plan.has_validation else TRAIN
         task = self._open_task(part, "validator")
-        return task, self._load(task, part)
+        return task, self._load_splits(task, part)
 
-    def _count_validated(self, counted: Check) -> Check:
-        """Add the number of patients on which the site's validator would measure."""
+    def _count_validated(self, counts: Check) -> Check:
+        """Return ``counts`` with the number of patients on which the site's validator would measure."""
         task, splits = self._open_validator()
         if has_capability(task, PartitionedTask):
-            examples = task.evaluate(self._first, splits.validation).examples
-            return counted.model_copy(update={"validated": examples})
+            examples = task.evaluate(self._first_model, splits.validation).examples
+            return counts.model_copy(update={"validated": examples})
 
         figures = measure_site(task, splits, None, rows="test", min_patients=self.plan.min_patients)
-        counted = counted.model_copy(update={"validated": _count(figures).validated})
-        return self._limit_to_sample(counted, task, splits)
+        counts = counts.model_copy(update={"validated": _build_check(figures).validated})
+        return self._limit_to_sample(counts, task, splits)
 
-    def _limit_to_sample(self, counted: Check, task: Task, splits: Splits) -> Check:
-        """Count only the validator's sample, because its public losses hide a patient only among these patients."""
-        size = get_sample_size(self._genesis)
-        if size is None or size >= len(splits.validation):
-            return counted
+    def _limit_to_sample(self, counts: Check, task: Task, splits: Splits) -> Check:
+        """Return ``counts`` with only the sampled patients as validated, if the validator scores on a sample.
 
-        self._findings.append(Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(size)}."))
-        rows = choose_sample(splits.validation, size)
-        patients, classes = SiteData(splits, *read_origin(task)).count_sample(task, self._first, rows)
-        return counted.model_copy(update={"validated": patients, "sampled_classes": classes})
+        The validator's losses are public, so a patient is hidden only among the patients of the sample.
+        """
+        sample_size = get_sample_size(self._genesis)
+        if sample_size is None or sample_size >= len(splits.validation):
+            return counts
+
+        self._findings.append(
+            Finding(topic="size", level="note", sentence=f"In this study, {describe_sample(sample_size)}.")
+        )
+        rows = choose_sample(splits.validation, sample_size)
+        patients, classes = SiteData(splits, *read_origin(task)).count_sample(task, self._first_model, rows)
+        return counts.model_copy(update={"validated": patients, "sampled_classes": classes})
 
     def _open_task(self, part: str, role: str) -> Task:
+        """Return the study's task, set up for a node with this ``role`` that reads ``part``: TRAIN or VALIDATION."""
         hardware = self.plan.choose_hardware(role)
         _use_device(hardware)
         task = get_agreed_task(self._genesis.task, self._genesis.code)
@@ -322,16 +343,16 @@ class Job:
         assign_node(task, role, 0, hardware["FLOBC_LAUNCHER"])
         return task
 
-    def _load(self, task: Task, part: str) -> Splits:
+    def _load_splits(self, task: Task, part: str) -> Splits:
         source = find_source(self.find_data(part), self._proposal.seed)
         return task.load_partitions(source, 1) if has_capability(task, PartitionedTask) else task.load(source)
 
     @cached_property
     def _splits(self) -> Splits:
-        return self._load(self.task, TRAIN)
+        return self._load_splits(self.task, TRAIN)
 
     @cached_property
-    def _first(self) -> Vector:
+    def _first_model(self) -> Vector:
         """The study's first model: built by the task, or the earlier model that the proposal names."""
         model = self._genesis.model
         if self._proposal.start is None:
@@ -346,10 +367,11 @@ class Job:
             )
         return vector
 
-    def _plan_alone(self) -> Alone:
+    def _plan_training_alone(self) -> Alone:
+        """Return the start and the settings with which the site trains on its own data alone, for comparison."""
         is_private = self._genesis.params.privacy.noise  # a site alone needs no noise
         settings = self.task.default_settings if is_private else decode_train_settings(self._genesis.training)
-        return Alone(self._first, [settings.at_round(height) for height in range(self._proposal.rounds)])
+        return Alone(self._first_model, [settings.at_round(height) for height in range(self._proposal.rounds)])
 
 
 def _use_device(hardware: dict[str, str]) -> None:
@@ -361,7 +383,7 @@ def describe_failure(error: BaseException) -> str:
     return (str(error) if isinstance(error, FlobcError) else describe_origin(error))[:MAX_SENTENCE]
 
 
-def _count(figures: SiteFigures) -> Check:
+def _build_check(figures: SiteFigures) -> Check:
     flow = figures.flow
     return Check(patients=flow.patients or 0, trained=flow.train or 0, validated=flow.validation or 0, figures=figures)
 

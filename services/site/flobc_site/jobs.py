@@ -42,16 +42,19 @@ class _Job:
     since_s: int = 0
     result: Check | None = None
     _judged: Check | None = None
-    _judged_inputs: object = None
+    _judged_cache_key: object = None
 
     def judge(
         self, result: Check, dataset: DatasetPolicy, earlier: Mapping[str, CohortSummary], *, has_ended: bool
     ) -> Check:
-        """Return the result of ``judge_check``. It can take seconds, so only news for an open study renews it."""
-        inputs = (result, dataset, earlier)
-        if self._judged is None or (not has_ended and self._judged_inputs != inputs):
+        """Return the result of ``judge_check``, which can take seconds and is therefore cached.
+
+        The cache is renewed only if an input has changed and the study has not ended.
+        """
+        cache_key = (result, dataset, earlier)
+        if self._judged is None or (not has_ended and self._judged_cache_key != cache_key):
             self._judged = judge_check(result, dataset, earlier, trains=self.plan.trains)
-            self._judged_inputs = inputs
+            self._judged_cache_key = cache_key
         return self._judged
 
 
@@ -72,10 +75,15 @@ def plan_job(policy: SitePolicy, state: SiteState, study: ProposedStudy, exposur
 def _list_other_cohorts(state: SiteState, study: ProposedStudy) -> dict[str, CohortSummary]:
     """Return by name the cohorts of the other studies that have published statistics of this data set, or still may."""
     cohorts = {}
-    for item in state.participations:
-        is_other = item.dataset == study.proposal.dataset and item.study != study.id
-        if is_other and item.is_exact and item.cohort.patients and (item.report or not item.end):
-            cohorts[item.name] = item.cohort
+    for participation in state.participations:
+        is_other_study_of_dataset = participation.dataset == study.proposal.dataset and participation.study != study.id
+        if (
+            is_other_study_of_dataset
+            and participation.is_exact
+            and participation.cohort.patients
+            and (participation.report or not participation.end)
+        ):
+            cohorts[participation.name] = participation.cohort
     return cohorts
 
 
@@ -95,14 +103,16 @@ class StudyJobs:
     def list_checks(self, policy: SitePolicy, state: SiteState) -> Mapping[bytes, Check]:
         """Return the finished checks by study, with the findings about their numbers of patients."""
         checks = {}
-        for digest, job in self._jobs.items():
+        for study_id, job in self._jobs.items():
             dataset = policy.datasets.get(job.study.proposal.dataset)
             if job.result is None or dataset is None or job.plan.min_patients != dataset.min_patients:
                 continue
 
-            own = state.find(digest)
-            earlier = _list_other_cohorts(state, job.study)
-            checks[digest] = job.judge(job.result, dataset, earlier, has_ended=bool(own and own.end))
+            participation = state.find(study_id)
+            other_cohorts = _list_other_cohorts(state, job.study)
+            checks[study_id] = job.judge(
+                job.result, dataset, other_cohorts, has_ended=bool(participation and participation.end)
+            )
         return checks
 
     def is_checking(self, study: bytes) -> bool:
@@ -116,30 +126,40 @@ class StudyJobs:
             del self._jobs[study]
 
     def step(self, site: Site, state: SiteState, board: Board, now_s: int) -> None:
-        """Start and stop jobs, and take their results.
+        """Start the checks that the site needs, collect their results, and stop and delete all other jobs.
 
         Raises:
             FlobcError: If the runner fails.
         """
-        started = {name: why for name, why in self._runner.list_started().items() if name.startswith(JOB_PREFIX)}
-        self.problems = [f"A check does not run: {why}" for why in started.values() if why]
+        started_jobs = {
+            name: stuck_reason
+            for name, stuck_reason in self._runner.list_started().items()
+            if name.startswith(JOB_PREFIX)
+        }
+        self.problems = [
+            f"A check does not run: {stuck_reason}" for stuck_reason in started_jobs.values() if stuck_reason
+        ]
 
-        wanted = [study for study in list_to_check(site, state, board, now_s) if self._can_read(site.policy, study)]
-        jobs = {study.id: self._find_job(site.policy, state, board, study) for study in wanted}
+        studies_to_check = [
+            study for study in list_to_check(site, state, board, now_s) if self._can_read(site.policy, study)
+        ]
+        wanted_jobs = {
+            study.id: self._get_or_create_job(site.policy, state, board, study) for study in studies_to_check
+        }
         # A finished check stays, so that a steward can still read why the site has declined.
-        self._jobs = {digest: job for digest, job in self._jobs.items() if job.result is not None} | jobs
+        self._jobs = {digest: job for digest, job in self._jobs.items() if job.result is not None} | wanted_jobs
 
-        for job in jobs.values():
+        for job in wanted_jobs.values():
             try:
-                self._advance(job, started, site.policy.slots, now_s)
+                self._advance(job, started_jobs, site.policy.slots, now_s)
             except (FlobcError, OSError) as error:
                 self.problems.append(f"The check of {job.study.proposal.name} does not run: {error}")
 
-        working = {job.assignment.name for job in jobs.values() if job.attempts and job.result is None}
-        for name in started.keys() - working:
+        running_names = {job.assignment.name for job in wanted_jobs.values() if job.attempts and job.result is None}
+        for name in started_jobs.keys() - running_names:
             self._runner.stop(name)
         for path in self._directory.jobs.glob("*"):
-            if path.name not in started:
+            if path.name not in started_jobs:
                 self._remove_log(path.name)
                 JobFolder(path).remove()
 
@@ -154,26 +174,36 @@ class StudyJobs:
             return False
         return not any(self._runner.describe_missing(path) for path in (dataset.path, dataset.validation) if path)
 
-    def _find_job(self, policy: SitePolicy, state: SiteState, board: Board, study: ProposedStudy) -> _Job:
-        """Return a study's job. It begins again if the policy now asks for another one."""
+    def _get_or_create_job(self, policy: SitePolicy, state: SiteState, board: Board, study: ProposedStudy) -> _Job:
+        """Return a study's existing job, or a new job if there is none or the policy has changed its plan or data."""
         plan = plan_job(policy, state, study, find_exposure(state, board, study))
 
-        name = study.proposal.dataset
-        data = {f"train/{name}": policy.datasets[name].path}
+        dataset_name = study.proposal.dataset
+        dataset_paths = {f"train/{dataset_name}": policy.datasets[dataset_name].path}
         if plan.has_validation:
-            data[f"validation/{name}"] = str(policy.datasets[name].validation)
+            dataset_paths[f"validation/{dataset_name}"] = str(policy.datasets[dataset_name].validation)
         job_name = f"{JOB_PREFIX}{study.id.hex()[:24]}"  # as long as the longest name of a study
         folder = self._directory.jobs / job_name
         has_code = bool(study.proposal.files)
-        assignment = Assignment(job_name, folder, slot=0, port=None, datasets=data, has_code=has_code, is_job=True)
+        assignment = Assignment(
+            job_name, folder, slot=0, port=None, datasets=dataset_paths, has_code=has_code, is_job=True
+        )
 
-        known = self._jobs.get(study.id)
-        if known is not None and known.plan == plan and known.assignment == assignment:
-            return known
+        existing_job = self._jobs.get(study.id)
+        if existing_job is not None and existing_job.plan == plan and existing_job.assignment == assignment:
+            return existing_job
         return _Job(study, plan, assignment)
 
     def _advance(self, job: _Job, started: dict[str, str | None], slots: int, now_s: int) -> None:
-        """Take a job's result if it has one, or else start it if a slot is free."""
+        """Collect a job's result if it has one, or else start the job if a slot is free.
+
+        Args:
+            job: The job, which is updated in place.
+            started: The names of the started jobs, each with the reason why it is stuck, or None. A job that this
+                method starts is added.
+            slots: The largest number of jobs that may run at once.
+            now_s: The site's clock, in seconds since 1970.
+        """
         if job.result is not None:
             return
 
@@ -192,6 +222,7 @@ class StudyJobs:
             job.since_s = now_s
 
     def _find_failure(self, job: _Job, now_s: int, *, is_started: bool) -> Check | None:
+        """Return a failed check if a job has run too long or has ended too often without a result, or else None."""
         log = f"see the log of {job.assignment.name}"
         if is_started and now_s > job.since_s + LONGEST_S:
             return build_failure(f"The check took more than {LONGEST_S // 3600} hours; {log}.")

@@ -74,7 +74,8 @@ class _Run:
         self.progress = self.folder.read_progress()
         self.failure = self.progress.failure or self.failure
 
-        if self.progress.has_other_data:  # no crash, because the study continues once the steward has decided
+        # A changed data set does not count as a crash, because the study continues once the steward has decided.
+        if self.progress.has_other_data:
             self.missed_data = self.folder.read_plan().data
             self.starts = 0
         elif self.progress.height is not None:
@@ -149,46 +150,63 @@ class StudyNodes:
         Raises:
             FlobcError: If the runner fails. An error of a single study only becomes one of the ``problems``.
         """
-        started = {name: why for name, why in self._runner.list_started().items() if not name.startswith(JOB_PREFIX)}
-        self.problems = [f"The study {name} does not run: {why}" for name, why in started.items() if why]
-        serving = [] if board is None else list_serving(state, board, now_s)
+        started_studies = {
+            name: stuck_reason
+            for name, stuck_reason in self._runner.list_started().items()
+            if not name.startswith(JOB_PREFIX)
+        }
+        self.problems = [
+            f"The study {name} does not run: {stuck_reason}"
+            for name, stuck_reason in started_studies.items()
+            if stuck_reason
+        ]
+        serving_studies = [] if board is None else list_serving(state, board, now_s)
 
-        known = {item.name: item for item in state.participations if item.proof is not None and item.has_chain}
-        for name in started.keys() - known.keys():
+        trainings = {
+            participation.name: participation
+            for participation in state.participations
+            if participation.proof is not None and participation.has_chain
+        }
+        for name in started_studies.keys() - trainings.keys():
             self._runner.stop(name)
 
-        for name, item in known.items():
-            is_started = name in started
-            if item.end and not is_started and not (self._directory.studies / name).exists():
+        for name, participation in trainings.items():
+            is_started = name in started_studies
+            is_cleaned_up = participation.end and not is_started and not (self._directory.studies / name).exists()
+            if is_cleaned_up:
                 continue
-            if not is_current_protocol(item.protocol):
-                self._remove_old(item, is_started=is_started)
+            if not is_current_protocol(participation.protocol):
+                self._remove_old_version_study(participation, is_started=is_started)
                 continue
 
-            run = self._find_run(item, now_s)
-            busy_slots = {self._runs[other].consent.slot for other in started if other in self._runs}
+            run = self._get_or_create_run(participation, now_s)
+            busy_slots = {self._runs[other].consent.slot for other in started_studies if other in self._runs}
             can_start = not is_started and run.consent.slot not in busy_slots
             # Without the board, the site cannot tell whether slower sites still need its validator.
-            may_be_needed = item in serving or (item.finished_s and board is None)
+            may_be_needed = participation in serving_studies or (participation.finished_s and board is None)
 
             with self._noting_errors(name):
                 if is_started:
                     self._renew_credentials(name, run)
 
-                if item.end is None:
-                    before = state
-                    state = self._watch(state, item, run, policy, board, now_s, is_started=is_started)
-                    if state != before:
+                if participation.end is None:
+                    # The study is running: store its end if it has ended, or else make sure that its nodes run.
+                    previous_state = state
+                    state = self._apply_progress(state, participation, run, policy, board, now_s, is_started=is_started)
+                    if state != previous_state:
                         self._store(state)
                     elif can_start:
-                        self._start(state, item, run, policy, now_s)
-                elif item in serving and can_start:
-                    self._start(state, item, run, policy, now_s)
+                        self._start(state, participation, run, policy, now_s)
+                elif (
+                    participation in serving_studies and can_start
+                ):  # it has finished here, but slower sites need the validator
+                    self._start(state, participation, run, policy, now_s)
                 elif is_started and not may_be_needed:
                     self._runner.stop(name)
                 elif not may_be_needed:
-                    # The folder has the trainer's count of updates, so it stays until that count is stored.
-                    state = settle(state, item.end, self._count_published(run))
+                    # The study has ended and stopped. Store how many updates its trainer has published, for the
+                    # privacy account, and only then remove the folder that holds this count.
+                    state = settle(state, participation.end, self._count_published(run))
                     self._store(state)
                     run.folder.remove(self._directory.logs / name)
                     run.progress = Progress(height=run.progress.height, site_table=run.progress.site_table)
@@ -214,14 +232,14 @@ class StudyNodes:
             self._runner.stop(name)
         return not started
 
-    def _remove_old(self, item: Participation, *, is_started: bool) -> None:
+    def _remove_old_version_study(self, item: Participation, *, is_started: bool) -> None:
         """Stop a study of an earlier protocol version, and delete its keys once it has ended (STUDY-16)."""
         if is_started:
             self._runner.stop(item.name)
         elif item.end:
             StudyFolder(self._directory.studies / item.name).remove(self._directory.logs / item.name)
 
-    def _find_run(self, item: Participation, now_s: int) -> _Run:
+    def _get_or_create_run(self, item: Participation, now_s: int) -> _Run:
         if item.name not in self._runs:
             assert item.proof is not None
             assert item.consent is not None
@@ -229,10 +247,10 @@ class StudyNodes:
             self._runs[item.name] = _Run(read_proof(item.proof), item.consent, folder, now_s)
         return self._runs[item.name]
 
-    def _watch(
+    def _apply_progress(
         self,
         state: SiteState,
-        item: Participation,
+        participation: Participation,
         run: _Run,
         policy: SitePolicy,
         board: Board | None,
@@ -240,25 +258,38 @@ class StudyNodes:
         *,
         is_started: bool,
     ) -> SiteState:
-        """Return the state after a running study's news. A reason is published, so it quotes nothing of the nodes."""
+        """Read a running study's progress, and return the state in which it has finished or failed, if it has.
+
+        The reason for a failure is published, so it never quotes a message of the nodes.
+        """
         run.read_progress(now_s)
         if run.folder.has_result():
-            return self._finish(state, item, run, policy, now_s)
+            return self._finish(state, participation, run, policy, now_s)
 
         if not is_started and run.starts >= MAX_STARTS:
-            logger.error("the nodes of the study %s keep failing. %s", item.name, run.failure or "")
-            return record_crash(state, item.study)
+            logger.error("the nodes of the study %s keep failing. %s", participation.name, run.failure or "")
+            return record_crash(state, participation.study)
 
-        reason = next(self._list_failures(run, policy, board, now_s), None)
-        return state if reason is None else settle(state, Status(item.study, "failed", reason), published=None)
+        failure_reason = next(self._list_failures(run, policy, board, now_s), None)
+        return (
+            state
+            if failure_reason is None
+            else settle(state, Status(participation.study, "failed", failure_reason), published=None)
+        )
 
-    def _finish(self, state: SiteState, item: Participation, run: _Run, policy: SitePolicy, now_s: int) -> SiteState:
-        """Take the supervisor's model and statistics, and return the state with the site's report."""
+    def _finish(
+        self, state: SiteState, participation: Participation, run: _Run, policy: SitePolicy, now_s: int
+    ) -> SiteState:
+        """Verify and keep the supervisor's model, and return the state with the site's report.
+
+        If the model does not verify, the study has failed in the returned state.
+        """
         proposed = run.study.proposed
         try:
-            model = run.folder.take_result(run.study, self._directory.public / RESULTS / item.name)
+            model_digest = run.folder.take_result(run.study, self._directory.public / RESULTS / participation.name)
         except FlobcError as error:
-            if getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT):  # the next step tries again
+            is_disk_full = getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT)
+            if is_disk_full:  # the next step tries again
                 raise
             run.failure = str(error)
             return settle(state, Status(proposed.id, "failed", "its model does not verify"), published=None)
@@ -267,10 +298,10 @@ class StudyNodes:
         height = run.height if may_end_early else proposed.proposal.rounds
         run.progress = run.progress.model_copy(update={"height": height, "problems": ()})
 
-        measured = run.folder.read_measurement()
-        run.failure = f"The site's report has no statistics: {measured.failure}" if measured.failure else None
-        dataset = policy.datasets.get(item.dataset)
-        if dataset and measured.figures and not meets_threshold(measured.figures, dataset):
+        measurement = run.folder.read_measurement()
+        run.failure = f"The site's report has no statistics: {measurement.failure}" if measurement.failure else None
+        dataset = policy.datasets.get(participation.dataset)
+        if dataset and measurement.figures and not meets_threshold(measurement.figures, dataset):
             run.failure = "The site's report has no statistics, because min_patients was raised during the study."
 
         must_keep_updates = proposed.proposal.keep_updates and self._keys.name in run.study.validator_addresses
@@ -279,16 +310,23 @@ class StudyNodes:
             run.failure = f"{run.failure or ''} The site could not keep the updates; see the study's logs.".strip()
 
         report = build_report(
-            proposed, dataset, model, measured, item.exposure, is_exact=item.is_exact, withheld=item.cohort.withheld
+            proposed,
+            dataset,
+            model_digest,
+            measurement,
+            participation.exposure,
+            is_exact=participation.is_exact,
+            withheld=participation.cohort.withheld,
         )
         return finish(state, report, self._count_published(run), now_s)
 
     def _list_failures(self, run: _Run, policy: SitePolicy, board: Board | None, now_s: int) -> Iterator[str]:
+        """Yield each reason why a running study cannot continue at this site, as a clause that may be published."""
         if run.progress.has_invalid_chain:
             yield "its chain does not verify"
         if not run.folder.work.is_dir():
             yield "the site has lost the study's files"
-        if self._list_data(run, policy) is None:
+        if self._find_dataset_paths(run, policy) is None:
             yield f"the site no longer offers the data set {run.study.proposed.proposal.dataset}"
         if now_s > run.advanced_s + SILENT_S:
             yield f"there was no new block for {SILENT_S // 86400} days"
@@ -302,38 +340,51 @@ class StudyNodes:
     def _count_published(self, run: _Run) -> int | None:
         return run.folder.count_published(run.study, run.consent.trainer)
 
-    def _list_data(self, run: _Run, policy: SitePolicy) -> dict[str, str] | None:
-        """Return the data for ``Assignment.datasets``, or None if the policy no longer allows all of it."""
+    def _find_dataset_paths(self, run: _Run, policy: SitePolicy) -> dict[str, str] | None:
+        """Return the paths for ``Assignment.datasets``, or None if the policy no longer lets the study use them."""
         name = run.study.proposed.proposal.dataset
         dataset = policy.datasets.get(name)
+        # A data set with a privacy budget must not be used by a study without noise.
         if dataset is None or (dataset.epsilon is not None and not run.study.genesis.params.privacy.noise):
             return None
 
-        data = {f"train/{name}": dataset.path}
-        if run.consent.validator is None and dataset.validation is None:  # the digest covers both
-            return data
-        return None if dataset.validation_path is None else data | {f"validation/{name}": dataset.validation_path}
+        paths = {f"train/{name}": dataset.path}
+        # Even without a validator, separate validation data is needed, because the data set's digest covers it.
+        if run.consent.validator is None and dataset.validation is None:
+            return paths
+        return None if dataset.validation_path is None else paths | {f"validation/{name}": dataset.validation_path}
 
-    def _start(self, state: SiteState, item: Participation, run: _Run, policy: SitePolicy, now_s: int) -> None:
+    def _start(self, state: SiteState, participation: Participation, run: _Run, policy: SitePolicy, now_s: int) -> None:
         """Write a study's input and start its supervisor, unless it was started too recently or too often."""
         proposed = run.study.proposed
-        data = self._list_data(run, policy)
-        pause_s = COMPARE_S if self.has_other_data(item) else RESTART_S
-        if data is None or now_s < run.started_s + pause_s or run.starts >= MAX_STARTS:
+        dataset_paths = self._find_dataset_paths(run, policy)
+        pause_s = COMPARE_S if self.has_other_data(participation) else RESTART_S
+        if dataset_paths is None or now_s < run.started_s + pause_s or run.starts >= MAX_STARTS:
             return
-        for path in data.values():
-            if missing := self._runner.describe_missing(path):
-                raise FlobcError(f"{missing}.")
+        for path in dataset_paths.values():
+            if path_problem := self._runner.describe_missing(path):
+                raise FlobcError(f"{path_problem}.")
         if run.starts:
             logger.warning("starting the study %s again. %s", proposed.proposal.name, run.failure or "")
 
-        run.folder.write_input(run.study, state.federation, self._keys, self._kafka, policy.environment, item.data)
-        plan = plan_job(policy, state, proposed, item.exposure)
+        run.folder.write_input(
+            run.study, state.federation, self._keys, self._kafka, policy.environment, participation.data
+        )
+        plan = plan_job(policy, state, proposed, participation.exposure)
         write_job_input(run.folder.input, proposed.proposal, plan, self._directory.list_models())
 
         address = run.study.validator_addresses.get(proposed.version.get_card(state.key).name)
         port = None if address is None else int(address.rpartition(":")[2])
         has_code = bool(run.study.genesis.code)
-        self._runner.start(Assignment(item.name, run.folder.root, run.consent.slot, port, data, has_code))
+        self._runner.start(
+            Assignment(
+                participation.name,
+                run.folder.root,
+                slot=run.consent.slot,
+                port=port,
+                datasets=dataset_paths,
+                has_code=has_code,
+            )
+        )
         run.starts += 1
         run.started_s = now_s

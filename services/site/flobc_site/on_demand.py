@@ -48,6 +48,7 @@ class OnDemandServer:
             self._is_closed = True
 
     def _connect(self) -> socket.socket:
+        """Return a new connection to the service. If the service does not run, start it and wait until it listens."""
         process = self._launch.process
         try:
             with self._starting:

@@ -37,35 +37,57 @@ class OutcomeFiles:
             OSError: If a file cannot be read or written.
             DataError: If a file has invalid records.
         """
-        own = {item.study: item for item in state.participations if item.has_readable_proof}
-        for digest in {**board.studies, **own}:
-            study = board.studies.get(digest)
-            item = own.get(digest)
-            if (study, item) == self._sources.get(digest):
+        own_participations = {
+            participation.study: participation
+            for participation in state.participations
+            if participation.has_readable_proof
+        }
+        for study_id in {**board.studies, **own_participations}:
+            study = board.studies.get(study_id)
+            participation = own_participations.get(study_id)
+            if (study, participation) == self._sources.get(study_id):  # nothing has changed since the last call
                 continue
 
-            listed = build_proof(board.federation, study.started) if study and study.started else None
-            proof = item.proof if item else listed
+            board_proof = build_proof(board.federation, study.started) if study and study.started else None
+            proof = participation.proof if participation else board_proof
             if proof is not None:
-                is_same = listed is not None and listed.consents == proof.consents  # a board can show another Start
-                self._store(digest, proof, study if is_same else None, item)
-            self._sources[digest] = (study, item)
+                # The board may show another Start than the one that this site has used. Its records are then left out.
+                has_same_start = board_proof is not None and board_proof.consents == proof.consents
+                self._store(study_id, proof, study if has_same_start else None, participation)
+            self._sources[study_id] = (study, participation)
 
-    def _store(self, digest: bytes, proof: StudyProof, study: BoardStudy | None, item: Participation | None) -> None:
-        path = self._folder / digest.hex()
-        stored = None
+    def _store(
+        self, study_id: bytes, proof: StudyProof, study: BoardStudy | None, participation: Participation | None
+    ) -> None:
+        """Merge the final records of a study into its file, and update ``outcomes``.
+
+        Args:
+            study_id: The digest of the study's proposal, which names the file.
+            proof: The proof of the study's start. A stored file with other consents is replaced.
+            study: What the board says about the study, or None if the board's records must not be used.
+            participation: This site's own part in the study, or None.
+        """
+        path = self._folder / study_id.hex()
+        stored_proof = None
         with suppress(FileNotFoundError, RemoteProtocolError):
-            stored = decode(OutcomeProof, path.read_bytes())
-        before = stored if stored and stored.study.consents == proof.consents else OutcomeProof(proof, (), ())
+            stored_proof = decode(OutcomeProof, path.read_bytes())
+        previous = (
+            stored_proof
+            if stored_proof and stored_proof.study.consents == proof.consents
+            else OutcomeProof(proof, (), ())
+        )
 
-        bodies = () if item is None else (item.report, item.end)
-        signed = [sign_record(self._identity, proof.federation.id, body) for body in bodies if body is not None]
-        on_board = study.final if study else ()
-        # The last one wins, so the board cannot replace a stored record, or one of this site.
-        records = {(each.site, each.kind): each for each in (*on_board, *before.records, *signed)}
-        ignored = set(before.ignored).union(study.ignored if study else ())
+        own_bodies = () if participation is None else (participation.report, participation.end)
+        own_records = [
+            sign_record(self._identity, proof.federation.id, body) for body in own_bodies if body is not None
+        ]
+        board_records = study.final if study else ()
+        # For each site and kind, a later record in this order replaces an earlier one. So the board cannot replace
+        # a stored record, or a record of this site.
+        records = {(record.site, record.kind): record for record in (*board_records, *previous.records, *own_records)}
+        ignored = set(previous.ignored).union(study.ignored if study else ())
 
-        after = OutcomeProof(before.study, tuple(records[key] for key in sorted(records)), tuple(sorted(ignored)))
-        if after != stored:
-            write_atomically(path, [encode(after)])
-        self.outcomes = {**self.outcomes, digest: read_outcome(after)}
+        merged = OutcomeProof(previous.study, tuple(records[key] for key in sorted(records)), tuple(sorted(ignored)))
+        if merged != stored_proof:
+            write_atomically(path, [encode(merged)])
+        self.outcomes = {**self.outcomes, study_id: read_outcome(merged)}

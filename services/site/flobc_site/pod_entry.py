@@ -13,27 +13,30 @@ import time
 
 from flobc.ports.sites import CLOSED_PORT, EXIT_NO_PROXY, EXIT_NOT_ISOLATED, PROXY_PORT
 
-_PATIENCE_S = 60.0
+_ISOLATION_TIMEOUT_S = 60.0
 """Plugins need a few seconds."""
-_ANSWER_S = 0.25
+_CONNECT_TIMEOUT_S = 0.25
 """Far more than a round trip in a cluster. Each start takes this long, because most plugins drop packets silently."""
 
 
-def await_isolation(proxy: tuple[str, int], closed: tuple[str, int], patience_s: float = _PATIENCE_S) -> int:
-    """Return 0 as soon as only the first address is reachable, or else an exit code."""
-    until_s = time.monotonic() + patience_s
+def await_isolation(proxy: tuple[str, int], closed: tuple[str, int], patience_s: float = _ISOLATION_TIMEOUT_S) -> int:
+    """Wait until the ``proxy`` address is reachable and the ``closed`` address is not, and then return 0.
+
+    After ``patience_s`` seconds, return the exit code that says which of the two conditions has failed.
+    """
+    deadline_s = time.monotonic() + patience_s
     while True:
         has_proxy = _can_connect(proxy)
         if has_proxy and not _can_connect(closed):
             return 0
-        if time.monotonic() >= until_s:
+        if time.monotonic() >= deadline_s:
             return EXIT_NOT_ISOLATED if has_proxy else EXIT_NO_PROXY
-        time.sleep(_ANSWER_S)
+        time.sleep(_CONNECT_TIMEOUT_S)
 
 
 def _can_connect(address: tuple[str, int]) -> bool:
     try:
-        socket.create_connection(address, _ANSWER_S).close()
+        socket.create_connection(address, _CONNECT_TIMEOUT_S).close()
     except OSError:
         return False
     return True

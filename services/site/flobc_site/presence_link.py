@@ -29,7 +29,7 @@ def open_heartbeats(settings: KafkaSettings, federation_id: bytes) -> Topic:
         UsageError: If Kafka refuses the site.
     """
     name = f"flobc.{federation_id.hex()[:16]}.heartbeats"
-    ensure_topic(settings, name, 1, _RETENTION_S)
+    ensure_topic(settings, name, 1, _RETENTION_S)  # one partition
     return KafkaTopic(settings, name, is_lossy=True)
 
 
@@ -55,7 +55,7 @@ class PresenceLink:
         self._presence = Presence(identity)
 
         self._topic: Topic | None = None
-        self._sending: list[Future[None]] = []
+        self._pending_sends: list[Future[None]] = []
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-heartbeats", daemon=True)
@@ -99,23 +99,24 @@ class PresenceLink:
             self._close()
 
     def _send(self, topic: Topic) -> None:
+        """Send a heartbeat if one is due. A finished send raises its error, or else clears the ``problem``."""
         with self._lock:
             record = self._presence.build_heartbeat(self._federation, int(self._clock()), is_retry=self._must_retry())
         if record is not None:
-            self._sending.append(topic.append(self._key, record))
+            self._pending_sends.append(topic.append(self._key, record))
 
-        while self._sending and self._sending[0].done():
-            self._sending.pop(0).result()
+        while self._pending_sends and self._pending_sends[0].done():
+            self._pending_sends.pop(0).result()
             self.problem = None
 
     def _must_retry(self) -> bool:
-        return self.problem is not None and not self._sending
+        return self.problem is not None and not self._pending_sends
 
     def _close(self) -> None:
         if self._topic is not None:
             self._topic.close(0)
         self._topic = None
-        self._sending = []
+        self._pending_sends = []
 
     def _run(self) -> None:
         while not self._stopping.is_set():

@@ -92,15 +92,15 @@ class SiteProxy:
         self._clock = clock
         self._clients: dict[str, _Client] = {}
 
-        self._asking = threading.Lock()
+        self._brokers_lock = threading.Lock()
         self._brokers: frozenset[str] = frozenset()
-        self._asked_s = -math.inf
+        self._brokers_asked_s = -math.inf
 
-        self._reporting = threading.Lock()
+        self._refusals_lock = threading.Lock()
         self._refusals: dict[tuple[str, str], _Refusal] = {}  # by the subject and the predicate of its sentence
 
     def admit(self, assignment: Assignment, address: str) -> dict[str, str]:
-        """Let an assignment use the proxy, and return the environment variables for that."""
+        """Give a study or a job a new login for the proxy at ``address``, and return the variables that carry it."""
         self.dismiss(assignment.name)
         self._get_kafka()  # so that an error reaches the caller, and not a thread
 
@@ -110,8 +110,12 @@ class SiteProxy:
         self._clients[assignment.name] = _Client(assignment, authorization, frozenset(map(_normalize, validators)))
 
         url = HttpProxy(address, login).url
-        usual = {"https_proxy": url, "http_proxy": url, "no_proxy": "127.0.0.1,localhost"}
-        return {"FLOBC_HTTP_PROXY": url, **usual, **{name.upper(): value for name, value in usual.items()}}
+        standard_variables = {"https_proxy": url, "http_proxy": url, "no_proxy": "127.0.0.1,localhost"}
+        return {
+            "FLOBC_HTTP_PROXY": url,
+            **standard_variables,
+            **{name.upper(): value for name, value in standard_variables.items()},
+        }
 
     def dismiss(self, name: str) -> None:
         """End an assignment's access to the proxy."""
@@ -119,22 +123,27 @@ class SiteProxy:
             client.tunnels.close()
 
     def list_refusals(self) -> list[str]:
-        """Describe the connections that were recently refused."""
-        with self._reporting:
-            hosts = self._load_hosts() if self._refusals else ()
+        """Return a sentence for each recent refusal. Drop refusals that have expired or that the policy now allows."""
+        with self._refusals_lock:
+            allowed_hosts = self._load_hosts() if self._refusals else ()
             self._refusals = {
-                words: refusal
-                for words, refusal in self._refusals.items()
-                if self._clock() < refusal.at_s + REPORTED_S and not is_allowed(refusal.address, hosts)
+                sentence_parts: refusal
+                for sentence_parts, refusal in self._refusals.items()
+                if self._clock() < refusal.at_s + REPORTED_S and not is_allowed(refusal.address, allowed_hosts)
             }
             return [f"{subject} {predicate}." for subject, predicate in self._refusals]
 
     def report(self, assignment: Assignment, predicate: str, address: str = "") -> None:
-        """Add a sentence about a study or a job to the refusals, until the policy allows ``address``."""
+        """Record a refusal as a sentence whose subject is the study or job, and whose rest is ``predicate``.
+
+        The refusal is listed until it expires, or until the policy allows ``address``.
+        """
         subject = _describe(assignment)
-        with self._reporting:
-            known = [words[1] for words in self._refusals if words[0] == subject]
-            if len(known) >= MAX_REPORTED and predicate not in known:
+        with self._refusals_lock:
+            reported_predicates = [
+                sentence_parts[1] for sentence_parts in self._refusals if sentence_parts[0] == subject
+            ]
+            if len(reported_predicates) >= MAX_REPORTED and predicate not in reported_predicates:
                 predicate = "was refused further connections"
             self._refusals[subject, predicate] = _Refusal(address, self._clock())
 
@@ -146,7 +155,9 @@ class SiteProxy:
         """
         address, authorization = _read_request(connection)
         clients = list(self._clients.values())
-        client = next((each for each in clients if secrets.compare_digest(each.authorization, authorization)), None)
+        client = next(
+            (candidate for candidate in clients if secrets.compare_digest(candidate.authorization, authorization)), None
+        )
 
         if client is None:
             _answer(connection, "407 Proxy Authentication Required", 'Proxy-Authenticate: Basic realm="site"')
@@ -157,8 +168,9 @@ class SiteProxy:
             self._open_tunnel(client, connection, address)
 
     def _open_tunnel(self, client: _Client, connection: socket.socket, address: str) -> None:
+        """Connect a client with ``address`` until one side ends, or answer 403 (not allowed) or 502 (unreachable)."""
         try:
-            server = self._connect(client, address)
+            server = self._connect_if_allowed(client, address)
         except (FlobcError, OSError, UnicodeError) as error:  # the last one for a name that DNS cannot encode
             reason = " ".join(str(error).split())
             if isinstance(error, UsageError):  # nodes report by themselves that a server is down
@@ -175,8 +187,12 @@ class SiteProxy:
             connection.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
             client.tunnels.join(connection, server)
 
-    def _connect(self, client: _Client, address: str) -> socket.socket | None:
-        """Return a connection, or None if the client may not have it."""
+    def _connect_if_allowed(self, client: _Client, address: str) -> socket.socket | None:
+        """Return a connection to ``address``, or None if the client may not connect there.
+
+        Every client may reach the policy's hosts. A study may also reach its validators and Kafka's brokers. Kafka is
+        asked for its brokers only if the address matches nothing else.
+        """
         kafka = self._get_kafka()
         is_study = not client.assignment.is_job
         brokers = {*map(_normalize, _list_addresses(kafka)), *self._brokers} if is_study else ()
@@ -190,21 +206,24 @@ class SiteProxy:
         return None
 
     def _refresh_brokers(self) -> frozenset[str]:
-        """Return the brokers that Kafka has advertised. One that is down stays, because nodes still try it."""
-        with self._asking:
-            if self._clock() >= self._asked_s + BROKERS_S:
+        """Ask Kafka for its brokers, at most every ``BROKERS_S`` seconds, and return all that it has ever advertised.
+
+        A broker that is down stays in the set, because nodes still try to reach it.
+        """
+        with self._brokers_lock:
+            if self._clock() >= self._brokers_asked_s + BROKERS_S:
                 with suppress(FlobcError):  # the site reports that it cannot reach the board
                     advertised = set(map(_normalize, self._ask_brokers(self._get_kafka())))
                     for broker in sorted(advertised - self._brokers):
                         logger.info("studies may connect to %r, which Kafka advertises as a broker", broker)
                         self._brokers |= {broker}
                         self._forget_refusals(broker)
-                self._asked_s = self._clock()
+                self._brokers_asked_s = self._clock()
             return self._brokers
 
     def _forget_refusals(self, address: str) -> None:
-        """Forget that nodes knew a new broker before the site did."""
-        with self._reporting:
+        """Drop the studies' refusals for an address that has turned out to be a new Kafka broker."""
+        with self._refusals_lock:
             for client in list(self._clients.values()):
                 if not client.assignment.is_job:
                     self._refusals.pop((_describe(client.assignment), _describe_refusal(address)), None)
@@ -217,10 +236,10 @@ class SiteProxy:
 
 
 def build_proxy(directory: SiteDirectory, federation: FederationFile) -> SiteProxy:
-    """Return a site's proxy, and let this process open all the files that it may, because a tunnel takes two."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    """Return a site's proxy. Also raise this process's limit of open files, because each tunnel takes two."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):  # macOS refuses its own hard limit
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
     @cache  # not before the first study, when the site has checked the federation and locked its directory
     def get_kafka() -> KafkaSettings:

@@ -19,37 +19,44 @@ class Publisher:
         self._link = link
 
     def publish(self, record: BoardRecord, state: SiteState, board: Board, now_s: int) -> None:
-        """Send one of the site's own records."""
+        """Send one of the site's own records to the board. The first time, write it to the audit log beforehand."""
         identifier = record.digest.hex()
         if identifier not in self._log:
             summary, content = describe_record(record)
             is_proposal = record.kind == Proposal.__name__
-            name = decode_body(Proposal, record).name if is_proposal else _name_study(record.study, state, board)
-            entry = Entry(id=identifier, time_s=now_s, event="published", study=name, summary=summary, content=content)
-            if record.kind == Consent.__name__ and (item := state.find(record.study)):
-                entry.author = "a steward's approval" if item.approved_code else "standing consent"
+            study_name = decode_body(Proposal, record).name if is_proposal else _name_study(record.study, state, board)
+            entry = Entry(
+                id=identifier, time_s=now_s, event="published", study=study_name, summary=summary, content=content
+            )
+            if record.kind == Consent.__name__ and (participation := state.find(record.study)):
+                entry.author = "a steward's approval" if participation.approved_code else "standing consent"
             self._log.add(entry)
 
         self._link.publish(record)
 
     def log_nodes(self, state: SiteState, now_s: int) -> None:
         """Log what the nodes of started studies may publish. Call this before they run."""
-        for item in state.participations:
-            if item.proof is None or item.consent is None or item.end or not item.updates:
+        for participation in state.participations:
+            if (
+                participation.proof is None
+                or participation.consent is None
+                or participation.end
+                or not participation.updates
+            ):
                 continue
 
-            noise = "with" if item.noise else "without"
-            losses = ", and what the validator measures" if item.consent.validator else ""
+            with_or_without = "with" if participation.noise else "without"
+            validator_clause = ", and what the validator measures" if participation.consent.validator else ""
             summary = (
-                f"up to {show_count(item.updates, 'update')} {noise} noise, with the number of training examples"
-                f"{losses}; the study's chain lists each"
+                f"up to {show_count(participation.updates, 'update')} {with_or_without} noise, with the number of "
+                f"training examples{validator_clause}; the study's chain lists each"
             )
 
             entry = Entry(
-                id=f"nodes/{item.study.hex()}",
+                id=f"nodes/{participation.study.hex()}",
                 time_s=now_s,
                 event="published",
-                study=item.name,
+                study=participation.name,
                 author="the study's nodes",
                 summary=summary,
             )
@@ -65,10 +72,20 @@ class Publisher:
         board: Board | None,
         now_s: int,
     ) -> None:
-        """Log a request that has its answer. ``request`` is None if it is malformed."""
+        """Write an answered request to the audit log.
+
+        Args:
+            name: The request's queue and name, as QUEUE/NAME.
+            request: The request, or None if it is malformed.
+            author: A description of the user who has left the request.
+            refusal: The reason why the request was refused, or an empty text.
+            state: The site's state, in which the study's name is looked up if the board lacks it.
+            board: The board, or None if the site has not read it yet.
+            now_s: The site's clock, in seconds since 1970.
+        """
         digest: bytes = getattr(request, "study", b"")
         study = request.name if isinstance(request, Proposal) else _name_study(digest, state, board)
-        asked = "a malformed request" if request is None else describe_request(request)
+        description = "a malformed request" if request is None else describe_request(request)
 
         entry = Entry(
             # A request's author chooses its name, and must not be able to hide it behind an earlier one.
@@ -77,7 +94,7 @@ class Publisher:
             event="asked",
             study=study,
             author=author,
-            summary=f"{asked} (refused, because {refusal})" if refusal else asked,
+            summary=f"{description} (refused, because {refusal})" if refusal else description,
             content={"digest": digest.hex()} if digest else {},
         )
         self._log.add(entry)

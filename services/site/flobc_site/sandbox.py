@@ -32,14 +32,14 @@ from flobc_site.proxy import SiteProxy
 from flobc_site.sandbox_network import SandboxNetwork
 from flobc_site.tunnels import Tunnels
 
-_STOP_S = 40.0
+_STOP_TIMEOUT_S = 40.0
 """After this time a stopping study is killed. Its supervisor gives nodes and Redis 15 s each."""
-_PROBE_S = 30.0
-_INSIDE = Path("/study")
-_ISOLATION = shlex.split(
+_PROBE_TIMEOUT_S = 30.0
+_SANDBOX_ROOT = Path("/study")
+_ISOLATION_OPTIONS = shlex.split(
     "--unshare-all --cap-drop ALL --new-session --die-with-parent --proc /proc --dev /dev --tmpfs /tmp"
 )
-_SYSTEM = (
+_SYSTEM_PATHS = (
     "/usr",
     "/bin",
     "/sbin",
@@ -59,7 +59,7 @@ _SYSTEM = (
     "/etc/pki/ca-trust",
 )
 """What programs need in order to start, to count the cores, to find localhost and to check certificates."""
-_INHERITED = (
+_INHERITED_VARIABLES = (
     "PATH",
     "LANG",
     "TZ",
@@ -78,7 +78,7 @@ _INHERITED = (
 
 
 @dataclass
-class _Started:
+class _StartedProcess:
     process: subprocess.Popen[bytes]
     folder: StudyFolder
     network: SandboxNetwork | None  # None without a sandbox
@@ -93,21 +93,24 @@ def find_sandbox_problem() -> str | None:
     if shutil.which("bwrap") is None:
         return "bubblewrap is not installed (Debian, Ubuntu: sudo apt install bubblewrap)"
 
-    mounts = _mount({Path(path): Path(path) for path in _SYSTEM}, hidden=())
-    command = ["bwrap", *_ISOLATION, *mounts, "true"]
-    probe = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_S, check=False)
+    mounts = _build_mount_options({Path(path): Path(path) for path in _SYSTEM_PATHS}, hidden=())
+    command = ["bwrap", *_ISOLATION_OPTIONS, *mounts, "true"]
+    probe = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_TIMEOUT_S, check=False)
     return f"bubblewrap does not work here ({' '.join(probe.stderr.split())})" if probe.returncode else None
 
 
 @contextmanager
-def compiling_kernels() -> Iterator[None]:
-    """Context manager: fill this user's cache of kernels while the machine is idle.
+def precompiling_numba_kernels() -> Iterator[None]:
+    """Context manager: compile FLoBC's numba kernels into this user's cache, in a process of the lowest priority.
 
-    A study starts with a copy of this cache. It cannot add to the original, so each study would compile again.
+    A study starts with a copy of this cache, and cannot add to the original. Without a filled cache, each study would
+    compile the kernels again. The process is killed on exit.
     """
     command = ["nice", "-n", "19", sys.executable, "-P", "-m", "flobc.ops.compile_kernels"]
-    quiet = subprocess.DEVNULL
-    with subprocess.Popen(command, stdin=quiet, stdout=quiet, stderr=quiet, env=os.environ | ONE_THREAD) as process:
+    devnull = subprocess.DEVNULL
+    with subprocess.Popen(
+        command, stdin=devnull, stdout=devnull, stderr=devnull, env=os.environ | ONE_THREAD
+    ) as process:
         try:
             yield
         finally:
@@ -132,7 +135,7 @@ class LocalRunner:
         self._directory = directory
         self._proxy = proxy
         self._secrets = (directory.root, directory.secrets, *secrets)
-        self._started: dict[str, _Started] = {}
+        self._started: dict[str, _StartedProcess] = {}
         self.sandbox_problem = find_sandbox_problem()
 
         redis = shutil.which("redis-server") or shutil.which("valkey-server")
@@ -146,7 +149,7 @@ class LocalRunner:
         # Without a sandbox, nodes of an earlier process may have survived. They are killed only when the site has
         # locked its directory, because another site may still use it.
         has_sandbox = self.is_isolating() and directory.load_policy().sandbox != "none"
-        self._inherited = [] if has_sandbox else list(directory.studies.glob("*"))
+        self._leftover_study_folders = [] if has_sandbox else list(directory.studies.glob("*"))
 
     def is_isolating(self) -> bool:
         """Return whether studies run in a sandbox."""
@@ -157,9 +160,12 @@ class LocalRunner:
         return None if os.access(self._resolve(path), os.R_OK) else f"{self._resolve(path)} is missing or unreadable"
 
     def list_started(self) -> Mapping[str, str | None]:
-        """Return the studies that may still have a process, each with the reason why it is stuck, or None."""
-        while self._inherited:
-            _kill_nodes(StudyFolder(self._inherited.pop()))
+        """Return the names of the studies and jobs that may still have a process. Each maps to None: none gets stuck.
+
+        Also cleans up after processes that have ended, and stops a sandbox whose data files were replaced.
+        """
+        while self._leftover_study_folders:
+            _kill_nodes(StudyFolder(self._leftover_study_folders.pop()))
 
         for name, started in list(self._started.items()):
             if started.process.poll() is not None:
@@ -169,7 +175,8 @@ class LocalRunner:
                 self._started.pop(name).cleanup.close()
             elif started.network is not None:
                 started.network.report_unrouted()
-                # A mount keeps showing a file that was replaced. After a new start, the study notices the change.
+                # If a data file was replaced, the sandbox's mount still shows the old file. So stop the study: it
+                # notices the changed data when the site starts it again.
                 if self._read_inodes(started.inodes) != started.inodes:
                     self.stop(name)
         return dict.fromkeys(self._started)
@@ -186,21 +193,23 @@ class LocalRunner:
         if assignment.has_code and not is_sandboxed and policy.sandbox != "none":
             raise UsageError(f"Its code needs a sandbox, but {self.sandbox_problem}.")
 
-        base = _INSIDE if is_sandboxed else folder.root
-        folders = [str(base / name) for name in ("input", "work", "data")]
+        study_root = _SANDBOX_ROOT if is_sandboxed else folder.root
+        folders = [str(study_root / name) for name in ("input", "work", "data")]
         command = [sys.executable, "-P", "-m", assignment.program, *folders]
-        environment = _build_environment(base / "work", _INSIDE / "shared" if is_sandboxed else get_cache().parent)
+        environment = _build_environment(
+            study_root / "work", _SANDBOX_ROOT / "shared" if is_sandboxed else get_cache().parent
+        )
 
-        logs = self._directory.logs / assignment.name
+        log_folder = self._directory.logs / assignment.name
         self._directory.logs.mkdir(0o700, exist_ok=True)
-        logs.mkdir(exist_ok=True)
+        log_folder.mkdir(exist_ok=True)
         inodes = self._read_inodes(assignment.datasets.values())
 
-        with ExitStack() as cleanup, (logs / "supervisor.txt").open("ab") as log:
+        with ExitStack() as cleanup, (log_folder / "supervisor.txt").open("ab") as log:
             cleanup.callback(self._proxy.dismiss, assignment.name)
             network = cleanup.enter_context(closing(SandboxNetwork(assignment, self._proxy))) if is_sandboxed else None
             if network is None:
-                _link_data(base / "data", self._place_data(assignment, base))
+                _link_data(study_root / "data", self._place_data(assignment, study_root))
                 environment |= self._proxy.admit(assignment, self._proxy_address)
             else:
                 command = [*self.build_sandbox(assignment, policy), *network.entry, *command]
@@ -215,15 +224,18 @@ class LocalRunner:
                 pass_fds=[network.inner.fileno()] if network else [],
                 start_new_session=True,
             )
-            self._started[assignment.name] = _Started(
+            self._started[assignment.name] = _StartedProcess(
                 process, folder, network, cleanup.pop_all(), assignment.is_job, inodes
             )
 
     def stop(self, name: str) -> None:
-        """Stop an assignment. The supervisor stops when its input is closed, because bubblewrap passes on no signal."""
+        """Ask a study to stop, and kill it on a call after ``_STOP_TIMEOUT_S`` seconds. A job is killed at once.
+
+        The request is to close the supervisor's standard input, because bubblewrap passes on no signal.
+        """
         started = self._started[name]
         if started.kill_at_s is None and started.process.stdin is not None:
-            started.kill_at_s = time.monotonic() + _STOP_S
+            started.kill_at_s = time.monotonic() + _STOP_TIMEOUT_S
             started.process.stdin.close()
         if started.is_job or time.monotonic() > (started.kill_at_s or 0):
             started.process.kill()
@@ -260,43 +272,63 @@ class LocalRunner:
         return places
 
     def build_sandbox(self, assignment: Assignment, policy: SitePolicy) -> list[str]:
-        """Return the words that make a following command run in the study's sandbox."""
+        """Return the bubblewrap command line that runs an appended command in the study's sandbox.
+
+        The site's secrets and the other data sets stay hidden, even where they lie inside a readable folder.
+        """
         folder = StudyFolder(assignment.folder)
-        data = self._place_data(assignment, _INSIDE)
-        shared = [*map(Path, _SYSTEM), *_list_python(), self._redis, *map(self._resolve, policy.readable)]
+        data_mounts = self._place_data(assignment, _SANDBOX_ROOT)
+        readable_paths = [
+            *map(Path, _SYSTEM_PATHS),
+            *_list_python_folders(),
+            self._redis,
+            *map(self._resolve, policy.readable),
+        ]
         if (libraries := self._redis.resolve().parents[1] / "lib").is_dir():  # as in an environment of conda
-            shared.append(libraries)
+            readable_paths.append(libraries)
 
-        paths = (path for item in policy.datasets.values() for path in (item.path, item.validation) if path)
-        hidden = [*map(Path.resolve, self._secrets), *map(self._resolve, paths)]
-        kernels = {_INSIDE / "shared" / "flobc" / "kernels": get_cache() / "kernels"}
+        dataset_paths = (
+            path for dataset in policy.datasets.values() for path in (dataset.path, dataset.validation) if path
+        )
+        hidden_paths = [*map(Path.resolve, self._secrets), *map(self._resolve, dataset_paths)]
+        kernel_mount = {_SANDBOX_ROOT / "shared" / "flobc" / "kernels": get_cache() / "kernels"}
 
-        command = ["bwrap", *_ISOLATION]
-        command += _mount({path: path for path in sorted(shared)} | kernels, hidden)
-        for place, source in data.items():
-            command += _mount({place: source}, set(hidden) - {source})
+        command = ["bwrap", *_ISOLATION_OPTIONS]
+        command += _build_mount_options({path: path for path in sorted(readable_paths)} | kernel_mount, hidden_paths)
+        for place, source in data_mounts.items():
+            command += _build_mount_options({place: source}, set(hidden_paths) - {source})
         for device in Path("/dev").glob("nvidia*"):
             command += ["--dev-bind", str(device), str(device)]
-        command += ["--ro-bind", str(folder.input), str(_INSIDE / "input")]
-        command += ["--bind", str(folder.work), str(_INSIDE / "work")]
+        command += ["--ro-bind", str(folder.input), str(_SANDBOX_ROOT / "input")]
+        command += ["--bind", str(folder.work), str(_SANDBOX_ROOT / "work")]
         return [*command, "--"]
 
 
-def _mount(sources: Mapping[Path, Path], hidden: Iterable[Path]) -> list[str]:
-    """Return the options that show files and folders read-only at their places, except the ``hidden`` parts of them."""
-    present = {place: source.resolve() for place, source in sources.items() if source.exists()}
+def _build_mount_options(sources: Mapping[Path, Path], hidden: Iterable[Path]) -> list[str]:
+    """Return the bubblewrap options that mount files and folders read-only.
+
+    Args:
+        sources: The path on this machine for each path in the sandbox. Missing ones are skipped.
+        hidden: The paths on this machine that must stay invisible, even inside a mounted folder.
+    """
+    existing_sources = {place: source.resolve() for place, source in sources.items() if source.exists()}
     # A folder's mount already shows what is in it, and bubblewrap cannot mount on a link there.
-    needed = {place: present[place] for place in present if not any(parent in present for parent in place.parents)}
+    outermost_sources = {
+        place: existing_sources[place]
+        for place in existing_sources
+        if not any(parent in existing_sources for parent in place.parents)
+    }
 
     options = []
-    for place, source in needed.items():
+    for place, source in outermost_sources.items():
         options += ["--ro-bind", str(source), str(place)]
 
-    existing = {path for path in hidden if path.exists()}
-    for place, source in needed.items():
-        inside = {path for path in existing if path.is_relative_to(source)}
-        outermost = [path for path in inside if inside.isdisjoint(path.parents)]
-        for path in sorted(outermost):
+    # Cover each hidden folder with an empty one, and each hidden file with /dev/null.
+    existing_hidden = {path for path in hidden if path.exists()}
+    for place, source in outermost_sources.items():
+        hidden_inside = {path for path in existing_hidden if path.is_relative_to(source)}
+        outermost_hidden = [path for path in hidden_inside if hidden_inside.isdisjoint(path.parents)]
+        for path in sorted(outermost_hidden):
             cover = ("--tmpfs",) if path.is_dir() else ("--ro-bind", os.devnull)
             options += [*cover, str(place / path.relative_to(source))]
     return options
@@ -308,7 +340,7 @@ def _list_packages() -> list[Path]:
     return [Path(spec.origin).parent for spec in specs if spec.origin]
 
 
-def _list_python() -> list[Path]:
+def _list_python_folders() -> list[Path]:
     folders = [sys.prefix, sys.base_prefix, *site.getsitepackages(), *_list_user_site()]
     return [*map(Path, filter(None, folders)), *_list_packages()]
 
@@ -322,7 +354,7 @@ def _build_environment(work: Path, kernels: Path) -> dict[str, str]:
     """Return a supervisor's variables. Its cache of kernels begins as a copy, so that it cannot change the site's."""
     folders = [*(path.parent for path in _list_packages()), *_list_user_site()]
     return {
-        **{name: os.environ[name] for name in _INHERITED if name in os.environ},
+        **{name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ},
         "HOME": str(work / "home"),
         "XDG_DATA_DIRS": f"{kernels}:/usr/local/share:/usr/share",
         "PYTHONPATH": os.pathsep.join(dict.fromkeys(map(str, folders))),

@@ -23,7 +23,7 @@ from flobc.host.listeners import listen
 from flobc.ops.local.launcher import HOST
 from flobc.ports.sites import METRICS_ROLES, PORTS, PROXY_PORT, Assignment
 from flobc.ports.tls_diagnosis import connect_directly
-from flobc.studies.site.study_folder import Plan, StudyFolder
+from flobc.studies.site.study_folder import NodePlan, StudyFolder
 from flobc_site import sandbox_entry
 from flobc_site.proxy import SiteProxy
 from flobc_site.tunnels import Tunnels
@@ -50,42 +50,44 @@ class SandboxNetwork:
         self._proxy = proxy
         self._tunnels = Tunnels()
         self._channel, self.inner = socket.socketpair()
-        self._asking = threading.Lock()
+        self._channel_lock = threading.Lock()
         self._has_entered = threading.Event()
-        self._counters: int | None = None
-        self._unrouted = 0
+        self._counters_descriptor: int | None = None
+        self._num_unrouted = 0
 
         try:
             plan = None if assignment.is_job else StudyFolder(assignment.folder).read_plan()
             servers = _list_servers(plan) if plan else {}
-            published = {name: self._publish(name, *address) for name, address in servers.items()}
+            forwarded_ports = {name: self._forward_port(name, *address) for name, address in servers.items()}
 
             # Nodes use no proxy for this host, so validators of other sites on this machine need ports in the sandbox.
             other_validators = plan.other_validators if plan else ()
-            nearby = [port for host, port in map(_split, other_validators) if host == HOST]
+            local_validator_ports = [port for host, port in map(_split_address, other_validators) if host == HOST]
 
-            taken = {*nearby, *published.values()}
-            proxy_port = next(port for port in itertools.count(PROXY_PORT) if port not in taken)
-            self.environment = proxy.admit(assignment, f"{HOST}:{proxy_port}") | {PORTS: json.dumps(published)}
+            used_ports = {*local_validator_ports, *forwarded_ports.values()}
+            proxy_port = next(port for port in itertools.count(PROXY_PORT) if port not in used_ports)
+            self.environment = proxy.admit(assignment, f"{HOST}:{proxy_port}") | {PORTS: json.dumps(forwarded_ports)}
         except BaseException:
             self._has_entered.set()
             self.close()
             raise
 
-        ports = ",".join(map(str, (proxy_port, *nearby)))
+        ports = ",".join(map(str, (proxy_port, *local_validator_ports)))
         self.entry = [sys.executable, "-I", "-S", sandbox_entry.__file__, str(self.inner.fileno()), ports]
-        threading.Thread(target=self._enter, args=(nearby,), name="flobc-sandbox", daemon=True).start()
+        threading.Thread(
+            target=self._receive_sandbox_sockets, args=(local_validator_ports,), name="flobc-sandbox", daemon=True
+        ).start()
 
     def report_unrouted(self) -> None:
         """Report new attempts to reach an IPv4 address directly. The kernel counts them, without the address."""
-        if self._counters is None:
+        if self._counters_descriptor is None:
             return
 
-        names, values, *_ = map(bytes.split, os.pread(self._counters, _COUNTERS_BYTES, 0).splitlines())
+        names, values, *_ = map(bytes.split, os.pread(self._counters_descriptor, _COUNTERS_BYTES, 0).splitlines())
         count = int(values[names.index(b"OutNoRoutes")])
-        if count > self._unrouted:
+        if count > self._num_unrouted:
             self._proxy.report(self._assignment, "was refused a connection without the site's proxy; review its code")
-        self._unrouted = count
+        self._num_unrouted = count
 
     def close(self) -> None:
         """Free the ports of a sandbox that has ended."""
@@ -93,13 +95,13 @@ class SandboxNetwork:
         self._channel.shutdown(socket.SHUT_RDWR)
         self._has_entered.wait()
         self.report_unrouted()
-        if self._counters is not None:
-            os.close(self._counters)
-        with self._asking:
+        if self._counters_descriptor is not None:
+            os.close(self._counters_descriptor)
+        with self._channel_lock:
             self._channel.close()
         self.inner.close()
 
-    def _publish(self, name: str, host: str, port: int) -> int:
+    def _forward_port(self, name: str, host: str, port: int) -> int:
         """Forward a port of the machine to the same port in the sandbox, and return it. 0 means any free one."""
         try:
             listener = listen(host, port)
@@ -110,31 +112,35 @@ class SandboxNetwork:
         self._tunnels.forward(listener, partial(self._connect, port))
         return port
 
-    def _enter(self, nearby: list[int]) -> None:
-        """Take what the sandbox sends before any code of the study runs."""
+    def _receive_sandbox_sockets(self, local_validator_ports: list[int]) -> None:
+        """Receive the descriptors that ``sandbox_entry.py`` sends before any code of the study runs, and serve them.
+
+        They arrive in this order: the file with the kernel's network counters, the listener for the proxy, and a
+        listener for each port of another site's validator on this machine.
+        """
         with suppress(OSError):  # the sandbox did not start, and its log says why
-            self._counters = self._receive()
-            self._tunnels.serve(socket.socket(fileno=self._receive()), self._proxy.handle)
-            for port in nearby:
-                listener = socket.socket(fileno=self._receive())
+            self._counters_descriptor = self._receive_descriptor()
+            self._tunnels.serve(socket.socket(fileno=self._receive_descriptor()), self._proxy.handle)
+            for port in local_validator_ports:
+                listener = socket.socket(fileno=self._receive_descriptor())
                 self._tunnels.forward(listener, partial(connect_directly, f"{HOST}:{port}"))
         self._has_entered.set()
 
     def _connect(self, port: int) -> socket.socket:
-        """Return a connection to a port in the sandbox."""
+        """Return a connection to a port in the sandbox. Sending one byte asks the sandbox for an unconnected socket."""
         self._has_entered.wait()
-        with self._asking:
+        with self._channel_lock:
             self._channel.sendall(b".")
-            descriptor = self._receive()
+            descriptor = self._receive_descriptor()
 
         try:  # the study's code may have sent any other descriptor
-            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as inside:
-                inside.connect((HOST, port))
-                return inside.dup()
+            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as sandbox_socket:
+                sandbox_socket.connect((HOST, port))
+                return sandbox_socket.dup()
         finally:
             os.close(descriptor)
 
-    def _receive(self) -> int:
+    def _receive_descriptor(self) -> int:
         _, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
         if not descriptors:
             raise ConnectionAbortedError
@@ -142,18 +148,21 @@ class SandboxNetwork:
         return descriptors[0]
 
 
-def _list_servers(plan: Plan) -> dict[str, tuple[str, int]]:
-    """Return where the machine offers each server of a study, by its name in ``PORTS``."""
-    servers = {"validator": _split(plan.listen)} if plan.listen else {}
-    if metrics := plan.environment.get("FLOBC_METRICS"):
-        host, first_port = _split(metrics)
+def _list_servers(plan: NodePlan) -> dict[str, tuple[str, int]]:
+    """Return the host and port at which this machine offers each server of a study. Port 0 means any free port.
+
+    The keys are the servers' names in the variable ``PORTS``.
+    """
+    servers = {"validator": _split_address(plan.listen)} if plan.listen else {}
+    if metrics_address := plan.environment.get("FLOBC_METRICS"):
+        host, first_port = _split_address(metrics_address)
         for offset, role in enumerate(METRICS_ROLES):
             if plan.listen or role != "validator":
                 servers[f"{role} metrics"] = (host, first_port + offset if first_port else 0)
     return servers | {"ledger": (HOST, 0), "explorer": (HOST, 0)}
 
 
-def _split(address: str) -> tuple[str, int]:
+def _split_address(address: str) -> tuple[str, int]:
     host, _, port = address.rpartition(":")
     if not port.isdecimal():
         raise UsageError(f"The address {address} is not of the form HOST:PORT; correct it.")

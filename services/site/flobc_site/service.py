@@ -107,9 +107,9 @@ from flobc_site.presence_link import PresenceLink, open_heartbeats
 from flobc_site.publisher import Publisher
 from flobc_site.site_metrics import set_metrics
 
-_STEP_S = 0.2
-_OVERVIEW_S = 10
-_KEPT_ANSWERS = 100
+_STEP_INTERVAL_S = 0.2
+_OVERVIEW_INTERVAL_S = 10
+_MAX_KEPT_ANSWERS = 100
 """A command reads its answer within a second."""
 _RENEW_BEFORE = timedelta(days=90)
 """A new card needs the approval of the other members, which takes time."""
@@ -147,16 +147,20 @@ def run_site(
     keys = directory.load_secrets()
 
     with lock_directory(directory.root), mark_running(directory.root), closing(Metrics()) as metrics:
+        # A release cannot continue a running study of an earlier protocol version. Check this before any file is
+        # changed, so that the operator can still return to the earlier release.
         state = directory.load_state(keys.identity.public_key, federation)
-        require_no_old_study(state, _read_decisions(inbox))
+        require_no_old_study(state, decisions=_read_pending_decisions(inbox))
 
-        # The stored federation may have newer versions than the operator's file.
-        links = _connect(state.federation, keys, directory, metrics)
+        # The operator's file is only the starting point: the site stores each later change of the members in its
+        # state. So the links use the stored federation. The service loads its own keys and state from the directory.
+        links = _build_kafka_links(state.federation, keys, directory, metrics)
         service = SiteService(directory, federation, links, runner, inbox, metrics)
 
         set_up_logging("INFO")
         if metrics_address:
             logger.info("serving metrics on %s", metrics.serve(metrics_address))
+
         _run_until_signal(service, links)
 
 
@@ -177,8 +181,10 @@ class KafkaLinks:
     monitor: ConnectionMonitor
 
 
-def _connect(federation: FederationFile, keys: SiteSecrets, directory: SiteDirectory, meter: Meter) -> KafkaLinks:
-    """Return the site's links. They open their topics only once they are started."""
+def _build_kafka_links(
+    federation: FederationFile, keys: SiteSecrets, directory: SiteDirectory, meter: Meter
+) -> KafkaLinks:
+    """Build the site's links to the board and to the heartbeats. They connect to Kafka only once they are started."""
     access = find_kafka_access(federation, keys.name, directory.root)
     monitor = ConnectionMonitor(meter, list_certificate_files(access))
     settings = replace(access.build_kafka(f"site-{keys.name}"), on_throttle=monitor.on_throttle)
@@ -189,25 +195,37 @@ def _connect(federation: FederationFile, keys: SiteSecrets, directory: SiteDirec
 
 
 def _run_until_signal(service: SiteService, links: KafkaLinks) -> None:
-    """Take a step after each change of the board, and at least every ``_STEP_S``. Stop everything at the end."""
-    signals: list[int] = []
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda received, _: signals.append(received))
+    """Start the Kafka links, step the service until SIGTERM or SIGINT, and then stop the service and the links.
+
+    The service takes a step after each change of the board, and at least every ``_STEP_INTERVAL_S`` seconds.
+
+    Raises:
+        FlobcError: If the loop has ended because the thread of a link died.
+    """
+    received_signals = _record_stop_signals()
 
     links.board.start()
     links.presence.start()
     try:
-        while not signals and links.board.is_alive and links.presence.is_alive:
+        while not received_signals and links.board.is_alive and links.presence.is_alive:
             links.board.news.clear()  # before the step, so that a change during the step is not missed
             service.step(int(time.time()))
-            links.board.news.wait(_STEP_S)
+            links.board.news.wait(_STEP_INTERVAL_S)
     finally:
         service.stop()
         links.board.stop()
         links.presence.stop()
 
-    if not signals:
+    if not received_signals:
         raise FlobcError("A Kafka reader has died, so the site ends; start it again.")
+
+
+def _record_stop_signals() -> list[int]:
+    """Install handlers for SIGTERM and SIGINT, and return the list to which they append each received signal."""
+    received_signals: list[int] = []
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signal_number, lambda received, _: received_signals.append(received))
+    return received_signals
 
 
 class SiteService:
@@ -252,14 +270,14 @@ class SiteService:
         # Each step sets these anew.
         self._is_stored = True
         self._problems: list[str] = []
-        self._unusable: dict[str, str] = {}  # why a data set cannot be used, by its name
+        self._unusable_datasets: dict[str, str] = {}  # why a data set cannot be used, by its name
 
         # What commands and the log have been told, and the parts of the overview that are cached.
         self._answers: dict[Queue, dict[str, str]] = {queue: {} for queue in QUEUES}
         self._overview: Overview | None = None
-        self._logged: set[str] = set()
+        self._logged_messages: set[str] = set()
         self._views: list[StudyView] = []
-        self._views_inputs: object = None
+        self._views_cache_key: object = None
         self._tables: dict[bytes, SiteTable | None] = {}
 
     def step(self, now_s: int) -> None:
@@ -272,34 +290,34 @@ class SiteService:
         self._is_stored = True
         site = self._add_checks(self._read_site(), now_s)
 
-        answered: list[tuple[Queue, str]] = []
+        answered: list[tuple[Queue, str]] = []  # the queue and the name of each answered request
         for queue in reversed(QUEUES):  # decisions first, so that a withdrawal precedes all else
-            with self._noting(f"The site cannot take {queue}"):
+            with self._recording_problem(f"The site cannot take {queue}"):
                 answered.extend((queue, name) for name in self._take_requests(queue, site, board, now_s))
 
         if board is not None:
-            with self._noting("The site cannot check studies"):
+            with self._recording_problem("The site cannot check studies"):
                 self._jobs.step(site, self._state, board, now_s)
             site = self._add_checks(site, now_s)
 
-            with self._noting("The site cannot answer proposals"):
+            with self._recording_problem("The site cannot answer proposals"):
                 self._copy_proposals(board)
                 self._store(apply_board(site, self._state, board, now_s))
                 site = self._add_checks(site, now_s)  # a study may just have started
-                self._report_checks(site, now_s)
+                self._end_studies_without_training(site, now_s)
                 self._publish_due(site, board, now_s)
 
-        with self._noting("The site cannot start or stop studies"):
+        with self._recording_problem("The site cannot start or stop studies"):
             self._step_nodes(board, now_s)
-        with self._noting("The site cannot keep the sites' reports"):
+        with self._recording_problem("The site cannot keep the sites' reports"):
             self._outcomes.update(self._state, board or build_board(self._state.federation))
         self._links.presence.set_federation(self._state.federation)
 
         # A request is removed only once the overview has its answer.
-        with self._noting("The site cannot write its overview"):
-            self._report(self._build_overview(site, board, now_s))
+        with self._recording_problem("The site cannot write its overview"):
+            self._export_overview(self._build_overview(site, board, now_s))
             for queue, name in answered:
-                with self._noting("The site cannot remove a request"):
+                with self._recording_problem("The site cannot remove a request"):
                     self._inbox.remove(queue, name)
         self._log_news()
 
@@ -307,20 +325,21 @@ class SiteService:
         """Stop all studies, and tell commands that the site does not run. Its next start resumes them."""
         with suppress(FlobcError, OSError):
             while not self._nodes.stop_all():
-                time.sleep(_STEP_S)
+                time.sleep(_STEP_INTERVAL_S)
             if self._overview is not None:
-                self._write(self._overview.model_copy(update={"time_s": 0}))
+                # An overview with the time 0 means that the site has stopped.
+                self._write_overview(self._overview.model_copy(update={"time_s": 0}))
 
     @contextmanager
-    def _noting(self, failure: str) -> Iterator[None]:
+    def _recording_problem(self, message_prefix: str) -> Iterator[None]:
         """Context manager: an error becomes a problem in the overview, and the next step tries again."""
         try:
             yield
         except (FlobcError, OSError) as error:
-            self._problems.append(f"{failure}: {error}")
+            self._problems.append(f"{message_prefix}: {error}")
 
     def _store(self, state: SiteState) -> None:
-        """Make a new state durable, and only then use it."""
+        """Write a new state to disk, and only then use it. After an OSError, this step stops all studies."""
         if state == self._state:
             return
 
@@ -334,11 +353,13 @@ class SiteService:
 
     def _publish_due(self, site: Site, board: Board, now_s: int) -> None:
         """Publish all records that follow from the stored state, and that the board still lacks."""
-        for record in (*list_unpublished(site, self._state, board), *self._list_duties(board, now_s)):
+        for record in (*list_unpublished(site, self._state, board), *self._list_due_records(board, now_s)):
             self._publisher.publish(record, self._state, board, now_s)
 
     def _step_nodes(self, board: Board | None, now_s: int) -> None:
-        if not self._is_stored:  # the change that the disk did not take may be a withdrawal
+        """Start and stop the nodes of studies as the stored state requires."""
+        # The change that could not be stored may be a withdrawal of consent, so no study may keep running.
+        if not self._is_stored:
             self._nodes.stop_all()
             self._problems.append("All studies are stopped until the site can store its state.")
             return
@@ -347,96 +368,119 @@ class SiteService:
         self._nodes.step(self._state, self._policy, board, now_s)
 
     def _read_site(self) -> Site:
-        """Return the site with its present policy. A data set that cannot be used has no standing consent."""
-        problem = None
+        """Reload the policy, and return the site with it.
+
+        Also records which data sets cannot be used: those with a missing file, or all if the policy is invalid. These
+        lose their standing consent, which is the set of rules by which the site consents without its steward.
+        """
+        policy_problem = None
         try:
             self._policy = self._directory.load_policy()
-        except UsageError as error:  # the operator may have meant to take a rule away
-            problem = "the site's policy is invalid"
+        except UsageError as error:
+            # The previous policy's rules must not be used, because the operator may have meant to remove one.
+            policy_problem = "the site's policy is invalid"
             self._problems.append(f"The site consents to nothing, because its policy is invalid: {error}")
 
-        self._unusable = {}
+        self._unusable_datasets = {}
         for name, dataset in self._policy.datasets.items():
-            with self._noting(f"The data set {name} cannot be used"):
+            with self._recording_problem(f"The data set {name} cannot be used"):
                 # It counts as unusable until all its paths are found.
-                self._unusable[name] = problem or f"the data set {name} cannot be used"
+                self._unusable_datasets[name] = policy_problem or f"the data set {name} cannot be used"
                 for path in filter(None, (dataset.path, dataset.validation)):
-                    missing = self._runner.describe_missing(path)
-                    require(missing is None, f"{missing}.")
-                if problem is None:
-                    del self._unusable[name]
+                    path_problem = self._runner.describe_missing(path)
+                    require(path_problem is None, f"{path_problem}.")
+                if policy_problem is None:
+                    del self._unusable_datasets[name]
 
         runs_code = self._runner.is_isolating() or self._policy.sandbox == "none"
-        return Site(self._keys.identity, _without_rules(self._policy, self._unusable), runs_code)
+        return Site(self._keys.identity, _remove_standing_consent(self._policy, self._unusable_datasets), runs_code)
 
     def _add_checks(self, site: Site, now_s: int) -> Site:
-        """Return the site with its checks. One on which it would act now must be recent."""
-        for item in self._state.participations:
-            if item.proof and not (item.end or item.has_chain):
-                self._jobs.forget(item.study, now_s - FRESH_S)
+        """Return the site with the results of its finished data checks.
+
+        A started study without training publishes the statistics of its check. If that check is older than
+        ``FRESH_S``, it is discarded here, so that it runs again.
+        """
+        for participation in self._state.participations:
+            if participation.proof and not (participation.end or participation.has_chain):
+                self._jobs.forget(participation.study, now_s - FRESH_S)
         return replace(site, checks=self._jobs.list_checks(site.policy, self._state))
 
-    def _report_checks(self, site: Site, now_s: int) -> None:
-        """End the started studies without training, whose checks have all statistics."""
-        for item in self._state.participations:
-            if item.proof is None or item.end or item.has_chain or self._has_other_data(site, item):
+    def _end_studies_without_training(self, site: Site, now_s: int) -> None:
+        """Finish or fail each started study that trains nothing.
+
+        Such a study needs no nodes, because the check of its data has already computed all statistics for the report.
+        It stays open while its check runs, and while its data set is unusable or is not the approved one.
+        """
+        for participation in self._state.participations:
+            if (
+                participation.proof is None
+                or participation.end
+                or participation.has_chain
+                or self._has_other_data(site, participation)
+            ):
                 continue
 
-            check = site.checks.get(item.study)
-            if item.dataset not in site.policy.datasets:
-                reason = f"the site no longer offers the data set {item.dataset}"
-                self._store(settle(self._state, Status(item.study, "failed", reason), published=0))
+            check = site.checks.get(participation.study)
+            if participation.dataset not in site.policy.datasets:
+                reason = f"the site no longer offers the data set {participation.dataset}"
+                self._store(settle(self._state, Status(participation.study, "failed", reason), published=0))
             elif check is not None and check.error:
                 reason = describe_misfit(check.error)
-                self._store(settle(self._state, Status(item.study, "failed", reason), published=0))
-            elif check is not None and item.dataset not in self._unusable:
-                report = self._build_check_report(site, item, check)
+                self._store(settle(self._state, Status(participation.study, "failed", reason), published=0))
+            elif check is not None and participation.dataset not in self._unusable_datasets:
+                report = self._build_check_report(site, participation, check)
                 self._store(finish(self._state, report, published=0, now_s=now_s))
 
-    def _build_check_report(self, site: Site, item: Participation, check: Check) -> Report:
-        study = self._load_proposal(item.study)
+    def _build_check_report(self, site: Site, participation: Participation, check: Check) -> Report:
+        """Return the site's report on a study without training, from the statistics of its check."""
+        study = self._load_proposal(participation.study)
         return build_report(
             study,
-            dataset=site.policy.datasets[item.dataset],
+            dataset=site.policy.datasets[participation.dataset],
             model=study.proposal.start_digest,
             measured=SiteMeasurement(figures=check.figures),
-            exposure=item.exposure,
+            exposure=participation.exposure,
             is_exact=True,
-            withheld=item.cohort.withheld,
+            withheld=participation.cohort.withheld,
         )
 
-    def _has_other_data(self, site: Site, item: Participation) -> bool:
+    def _has_other_data(self, site: Site, participation: Participation) -> bool:
         """Return whether a started study waits, because its data set is not the one that was approved."""
-        if item.proof is None or item.end is not None:
+        if participation.proof is None or participation.end is not None:
             return False
-        if item.has_chain:
-            return self._nodes.has_other_data(item)
-        check = site.checks.get(item.study)
-        return check is not None and check.data not in ("", item.data)
+        if participation.has_chain:
+            return self._nodes.has_other_data(participation)
+        check = site.checks.get(participation.study)
+        # The digest is empty if the check failed before it had hashed the data.
+        return check is not None and check.data not in ("", participation.data)
 
     def _take_requests(self, queue: Queue, site: Site, board: Board | None, now_s: int) -> Iterator[str]:
-        """Carry out a queue's requests, and yield the names of those that have their answer."""
+        """Carry out and log the new requests of a queue, and yield the name of each request that has been answered.
+
+        A request that is not done yet stays in the queue without an answer, and the next step tries it again.
+        """
         answers = self._answers[queue]
-        for name, data in self._inbox.read_all(queue).items():
+        for name, encoded_request in self._inbox.read_all(queue).items():
             if name not in answers:
                 request = None
                 try:
-                    request = decode_request(queue, data)
+                    request = decode_request(queue, encoded_request)
                     if not self._carry_out(request, site, board, now_s):
                         continue
-                    answer = ""
+                    answer = ""  # an empty answer means success; any other is the reason for a refusal
                 except UsageError as error:
                     logger.warning("refused a request, because %s", error)
                     answer = str(error)
 
-                author = describe_author(data, self._inbox.find_owner(queue, name))
+                author = describe_author(encoded_request, self._inbox.find_owner(queue, name))
                 self._publisher.log_request(f"{queue}/{name}", request, author, answer, self._state, board, now_s)
                 answers[name] = answer
             yield name
 
     def _carry_out(self, request: Request, site: Site, board: Board | None, now_s: int) -> bool:
         """Return whether a request is done. If not, the next step repeats it. A UsageError refuses it."""
-        # This comes first, because a steward must be able to leave a study without the board.
+        # A Decline is handled first, because a steward must be able to leave a study while Kafka is unreachable.
         if isinstance(request, Decline):
             study = self._load_proposal(request.study)
             name = study.version.get_card(self._state.key).name
@@ -446,12 +490,12 @@ class SiteService:
 
         problem = self._links.board.problem
         require(problem is None, f"it cannot reach the board: {problem}")
-        if board is None:
+        if board is None:  # the site is still reading the board
             return False
 
         # These requests are done once the board has their record.
         if isinstance(request, StartNow | Stop):
-            return self._conclude(request, board, now_s)
+            return self._start_or_stop(request, board, now_s)
         if isinstance(request, FederationVersion):
             return self._approve_version(request, board, now_s)
         if isinstance(request, Proposal):
@@ -461,45 +505,54 @@ class SiteService:
             self._approve(request.study, site, board, now_s)
         elif isinstance(request, CheckAgain):
             study = self._load_proposal(request.study)
-            if study in list_to_check(site, self._state, board, now_s):  # otherwise its findings would just be gone
+            # Discard the old findings only if the next step will really check the study again.
+            if study in list_to_check(site, self._state, board, now_s):
                 self._jobs.forget(study.id)
-        else:
+        else:  # RestoreAccount
             problem = find_unknown_consent(self._state, board)
             require(problem is None, str(problem))
             self._store(restore_account(site.policy, self._state, board))
         return True
 
-    def _approve(self, study: bytes, site: Site, board: Board, now_s: int) -> None:
-        unusable = self._unusable.get(self._load_proposal(study).proposal.dataset)
-        require(unusable is None, str(unusable))
+    def _approve(self, study_id: bytes, site: Site, board: Board, now_s: int) -> None:
+        """Store a steward's approval of a proposed study, or of the changed data set of a running study."""
+        dataset_problem = self._unusable_datasets.get(self._load_proposal(study_id).proposal.dataset)
+        require(dataset_problem is None, str(dataset_problem))
 
-        item = self._state.find(study)
-        has_other_data = item is not None and self._has_other_data(site, item)
-        check = site.checks.get(study)
+        participation = self._state.find(study_id)
+        has_other_data = participation is not None and self._has_other_data(site, participation)
+        check = site.checks.get(study_id)
         if has_other_data:
-            state = approve_data(self._state, study, shown=[] if check is None else [check])
+            state = approve_data(self._state, study_id, shown=[] if check is None else [check])
         else:
-            state = approve(site, self._state, board, study, now_s)
+            state = approve(site, self._state, board, study_id, now_s)
 
         if state != self._state:
+            # If the data had changed or the check had findings, the steward may have fixed the data since, so the
+            # check is always repeated. Otherwise it is repeated only if it is older than FRESH_S.
             may_be_fixed = has_other_data or (check is not None and check.doubts)
-            self._jobs.forget(study, inf if may_be_fixed else now_s - FRESH_S)
+            self._jobs.forget(study_id, before_s=inf if may_be_fixed else now_s - FRESH_S)
             self._store(state)
 
     def _propose(self, proposal: Proposal, site: Site, board: Board, now_s: int) -> bool:
-        """Publish a proposal, unless this site would have to decline it. It may describe the site's data."""
+        """Publish a proposal, and return whether the board has it.
+
+        A proposal that invites this site, but that its own policy forbids, is refused with a UsageError. It is not
+        published, because its schema may describe the site's data.
+        """
         record = self._sign(proposal)
 
-        # Sites that can read the other study would ignore this one.
-        is_taken = any(other.name == proposal.name for other in board.other_versions.values())
-        require(not is_taken, f"there is already a study {proposal.name}, of another protocol version")
+        # A study of another protocol version may have this name. Sites that can read it would ignore the new proposal.
+        is_name_taken = any(other.name == proposal.name for other in board.other_versions.values())
+        require(not is_name_taken, f"there is already a study {proposal.name}, of another protocol version")
 
         if self._keys.name in proposal.sites and self._is_new(record, board):
             refusal = find_refusal(site, self._state, read_proposal(board.federation, record))
             require(refusal is None, f"{refusal}; to propose the study only to others, name them with --sites")
         return self._send(proposal, board, now_s)
 
-    def _conclude(self, request: StartNow | Stop, board: Board, now_s: int) -> bool:
+    def _start_or_stop(self, request: StartNow | Stop, board: Board, now_s: int) -> bool:
+        """Publish the Start or the Stop of a study that this site has proposed. Return whether the board has it."""
         study = board.studies.get(request.study)
         if study is None or study.proposed.record.site != self._state.key:
             raise DataError("only its proposer can start or stop a study")
@@ -513,17 +566,20 @@ class SiteService:
         if study.started is not None:
             return True
         start = build_start(study)
-        if isinstance(start, Stop):
+        if isinstance(start, Stop):  # too few sites have consented
             raise DataError(start.reason)
         return self._send(start, board, now_s)
 
     def _approve_version(self, version: FederationVersion, board: Board, now_s: int) -> bool:
+        """Publish the site's approval of the federation's next version. Return whether the board has it."""
         if version in board.federation.versions:
             return True
         change = approve_version(self._keys.identity, version)
         if not self._send(change, board, now_s):
             return False
-        # The board takes no record twice, because Kafka's operator could otherwise renew an approval.
+
+        # The board has seen this record, but the site may have approved another version since. The old approval
+        # cannot be sent again: the board ignores repeated records, or Kafka's operator could replay an approval.
         require(board.approvals.get(self._state.key) == change, "it has replaced its approval of this change before")
         return True
 
@@ -547,17 +603,22 @@ class SiteService:
     def _sign(self, body: RecordBody) -> BoardRecord:
         return sign_record(self._keys.identity, self._state.federation.id, body)
 
-    def _list_duties(self, board: Board, now_s: int) -> Iterator[BoardRecord]:
-        """Yield the conclusions of this site's proposals, and the next change of members if a new board lacks it."""
+    def _list_due_records(self, board: Board, now_s: int) -> Iterator[BoardRecord]:
+        """Yield the records that the site owes as a proposer and as a member.
+
+        These are the Start or Stop of each of its proposals that is ready to be decided, and the first stored change
+        of the members that the board lacks. A board lacks such changes after its topic has been replaced.
+        """
         for study in board.studies.values():
             if study.proposed.record.site == self._state.key and (conclusion := conclude_proposal(study, now_s)):
                 yield self._sign(conclusion)
 
-        lacking = self._state.federation.changes[len(board.federation.changes) :]
-        if lacking and board.federation.newest.find_card(self._state.key):
-            yield self._sign(lacking[0])
+        missing_changes = self._state.federation.changes[len(board.federation.changes) :]
+        if missing_changes and board.federation.newest.find_card(self._state.key):
+            yield self._sign(missing_changes[0])
 
     def _copy_proposals(self, board: Board) -> None:
+        """Save each proposal on the board in the site's public folder, where commands read it."""
         for study in board.studies.values():
             path = self._directory.public / PROPOSALS / study.proposed.id.hex()
             if not path.exists():
@@ -567,46 +628,50 @@ class SiteService:
         """Return a study from the site's own files, so that Kafka's operator cannot prevent a withdrawal."""
         return read_proposal(self._state.federation, self._load_record(digest))
 
-    def _load_record(self, digest: bytes) -> BoardRecord:
-        item = self._state.find(digest)
-        if item is not None and item.proof is not None:
-            return item.proof.proposal
+    def _load_record(self, study_id: bytes) -> BoardRecord:
+        """Return the signed record of a study's proposal, from the site's state or else from its saved copy."""
+        participation = self._state.find(study_id)
+        if participation is not None and participation.proof is not None:
+            return participation.proof.proposal
 
         try:
-            return decode(BoardRecord, (self._directory.public / PROPOSALS / digest.hex()).read_bytes())
+            return decode(BoardRecord, (self._directory.public / PROPOSALS / study_id.hex()).read_bytes())
         except (FileNotFoundError, RemoteProtocolError) as error:
-            raise DataError(f"the site knows no study with the digest {digest.hex()[:12]}") from error
+            raise DataError(f"the site knows no study with the digest {study_id.hex()[:12]}") from error
 
     def _build_overview(self, site: Site, board: Board | None, now_s: int) -> Overview:
+        """Return all that commands can see of the site. Until the board has been read, an empty board stands in."""
         state = self._state
-        known = board or build_board(state.federation)
+        board_or_empty = board or build_board(state.federation)
 
-        inputs = (site.policy, site.checks, state, board, self._outcomes.outcomes)
-        if inputs != self._views_inputs:
-            self._views = self._describe_studies(site, known)
-            self._views_inputs = inputs
-        studies = [self._add_progress(view) for view in self._add_waits(self._views, site, known, now_s)]
+        # The views of the studies are cached until one of their inputs changes.
+        cache_key = (site.policy, site.checks, state, board, self._outcomes.outcomes)
+        if cache_key != self._views_cache_key:
+            self._views = self._describe_studies(site, board_or_empty)
+            self._views_cache_key = cache_key
+        studies = [self._add_progress(view) for view in self._add_waits(self._views, site, board_or_empty, now_s)]
 
+        # Keep only the newest answers of each queue.
         for queue, answers in self._answers.items():
-            self._answers[queue] = dict(list(answers.items())[-_KEPT_ANSWERS:])
+            self._answers[queue] = dict(list(answers.items())[-_MAX_KEPT_ANSWERS:])
 
         return Overview(
             name=self._keys.name,
             key=state.key,
-            time_s=now_s - now_s % _OVERVIEW_S,  # rounded, so that the time alone seldom causes a write
+            time_s=now_s - now_s % _OVERVIEW_INTERVAL_S,  # rounded, so that the time alone seldom causes a write
             federation=state.federation,
             has_board=board is not None,
             members=self._links.presence.describe_members(),
             slots=site.policy.slots,
-            obstacle=find_obstacle(site, state, known),
+            obstacle=find_obstacle(site, state, board_or_empty),
             datasets=describe_datasets(site, state),
             studies=tuple(studies),
-            other_versions=list_other_versions(state, known),
-            changes=describe_changes(known),
-            ignored={str(defect): count for defect, count in known.ignored.items()},
+            other_versions=list_other_versions(state, board_or_empty),
+            changes=describe_changes(board_or_empty),
+            ignored={str(defect): count for defect, count in board_or_empty.ignored.items()},
             answers=self._answers,
             problems=(
-                *self._list_problems(site, known, now_s),
+                *self._list_problems(site, board_or_empty, now_s),
                 *self._problems,
                 *self._jobs.problems,
                 *self._nodes.problems,
@@ -614,27 +679,30 @@ class SiteService:
         )
 
     def _describe_studies(self, site: Site, board: Board) -> list[StudyView]:
+        """Return a view of each study, with the sites' reports and this site's result files."""
         pending = (item for item in self._state.participations if item.proof is None and item.end is None)
         consented = [self._load_proposal(item.study) for item in pending if is_current_protocol(item.protocol)]
         views = describe_studies(site, self._state, board, consented)
         return [self._add_result(self._add_outcome(view)) for view in views]
 
     def _add_waits(self, views: list[StudyView], site: Site, board: Board, now_s: int) -> Iterator[StudyView]:
+        """Yield each view with what the study waits for at this site, and with whether its check is running."""
         state = self._state
         waits = {
-            item.id: describe_wait(site, state, board, item, now_s) for item in list_unanswered(state, board, now_s)
+            study.id: describe_wait(site, state, board, study, now_s) for study in list_unanswered(state, board, now_s)
         }
-        for item in state.participations:
-            if state.find_approval(item.study):
-                waits[item.study] = "check"
-            elif self._has_other_data(site, item):
-                waits[item.study] = "steward"
+        for participation in state.participations:
+            if state.find_approval(participation.study):
+                waits[participation.study] = "check"
+            elif self._has_other_data(site, participation):
+                waits[participation.study] = "steward"
 
         for view in views:
             changes = {"waits_for": waits.get(view.digest), "is_checking": self._jobs.is_checking(view.digest)}
             yield view.model_copy(update=changes)
 
     def _add_outcome(self, view: StudyView) -> StudyView:
+        """Return the view with the sites that have reported or are awaited, and with the model that they report."""
         outcome = self._outcomes.outcomes.get(view.digest)
         if outcome is None:
             return view
@@ -647,21 +715,27 @@ class SiteService:
         return view.model_copy(update=changes)
 
     def _add_result(self, view: StudyView) -> StudyView:
-        item = self._state.find(view.digest)
-        if item is None or item.proof is None or not (item.finished_s and item.has_chain):
+        """Return the view with its result files and its table of sites, if the training has finished at this site."""
+        participation = self._state.find(view.digest)
+        if (
+            participation is None
+            or participation.proof is None
+            or not (participation.finished_s and participation.has_chain)
+        ):
             return view
 
         folder = self._directory.public / RESULTS / view.name
         files = sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file())
         if files and view.digest not in self._tables:
             try:
-                self._tables[view.digest] = read_result_table(read_proof(item.proof), folder)
+                self._tables[view.digest] = read_result_table(read_proof(participation.proof), folder)
             except (FlobcError, OSError) as error:  # the operator may have moved the results
                 logger.warning("the study %s is shown without its table of sites. %s", view.name, error)
                 self._tables[view.digest] = None
         return view.model_copy(update={"files": tuple(files), "site_table": self._tables.get(view.digest)})
 
     def _add_progress(self, view: StudyView) -> StudyView:
+        """Return the view with its supervisor's progress, whose table of sites is shown until there is a result."""
         progress = self._nodes.get_progress(view.name, view.digest)
         if progress is None:
             return view
@@ -671,6 +745,7 @@ class SiteService:
         )
 
     def _list_problems(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
+        """Yield a sentence for each problem with Kafka, the site's consents, or its member card."""
         links = self._links
         if links.board.problem is not None:
             yield f"The site cannot reach the board: {links.board.problem}"
@@ -690,54 +765,61 @@ class SiteService:
         if card is None:
             yield f"The site is not a member of {version.name}; a member adds its card with: flobc federation change"
             return
-        if unlisted := sorted(self._policy.datasets.keys() - card.sizes.keys()):
-            yield f"No study can use {', '.join(unlisted)}, because the site's card lacks it; run: flobc site card"
+        if unlisted_datasets := sorted(self._policy.datasets.keys() - card.sizes.keys()):
+            names = ", ".join(unlisted_datasets)
+            yield f"No study can use {names}, because the site's card lacks it; run: flobc site card"
         if get_expiry(card) < datetime.fromtimestamp(now_s, UTC) + _RENEW_BEFORE:
             yield f"The site's certificate ends on {get_expiry(card):%Y-%m-%d}; renew it with: flobc site card"
 
     def _list_waits_for_steward(self, site: Site, board: Board, now_s: int) -> Iterator[str]:
+        """Yield a sentence for each situation that only a decision of the site's steward can resolve."""
         for name, dataset in self._policy.datasets.items():
             if dataset.approve:
-                for member, study in list_pauses(self._state, name).items():
-                    yield _describe_pause(name, member, study)
+                for member, study_name in list_pauses(self._state, name).items():
+                    yield _describe_pause(name, member, study_name)
 
-        for item in list_blocking(site, self._state, board, now_s):
+        for participation in list_blocking(site, self._state, board, now_s):
             yield (
-                f"The study {item.name} has held a slot for over a day, and another member's study waits; raise slots "
-                f"in site.yaml, or leave it with: flobc study decline {item.name} --reason TEXT"
+                f"The study {participation.name} has held a slot for over a day, and another member's study waits; "
+                f"raise slots in site.yaml, or leave it with: flobc study decline {participation.name} --reason TEXT"
             )
 
-        for item in self._state.participations:
-            if self._has_other_data(site, item):
+        for participation in self._state.participations:
+            if self._has_other_data(site, participation):
                 yield (
-                    f"The study {item.name} waits, because the data set {item.dataset} has changed since the site "
-                    f"consented; restore it, or accept the new data with: flobc study approve {item.name}"
+                    f"The study {participation.name} waits, because the data set {participation.dataset} has changed "
+                    f"since the site consented; restore it, or accept the new data with: "
+                    f"flobc study approve {participation.name}"
                 )
 
-        for waiting in list_unanswered(self._state, board, now_s):
-            if has_used_quota(self._state, waiting, now_s):
-                yield f"{waiting.proposal.name} needs a steward, because {waiting.proposer} has used its week's quota."
+        for unanswered_study in list_unanswered(self._state, board, now_s):
+            if has_used_quota(self._state, unanswered_study, now_s):
+                yield (
+                    f"{unanswered_study.proposal.name} needs a steward, because {unanswered_study.proposer} has used "
+                    "its week's quota."
+                )
 
-    def _report(self, overview: Overview) -> None:
+    def _export_overview(self, overview: Overview) -> None:
+        """Write the overview's file and update the metrics, if the overview has changed."""
         if overview == self._overview:
             return
-        self._write(overview)
+        self._write_overview(overview)
         self._meter.set("flobc_ready", overview.has_board and self._links.board.problem is None)
         set_metrics(self._meter, overview)
 
-    def _write(self, overview: Overview) -> None:
+    def _write_overview(self, overview: Overview) -> None:
         write_atomically(self._directory.public / OVERVIEW, [overview.model_dump_json(indent=1).encode()], fsync=False)
         self._overview = overview
 
     def _log_news(self) -> None:
         """Log each problem, and each change of a study, once."""
-        news = dict.fromkeys(self._problems, logging.WARNING)
+        levels_by_message = dict.fromkeys(self._problems, logging.WARNING)
         if self._overview is not None:
-            news.update(_list_news(self._overview))
+            levels_by_message.update(_list_news(self._overview))
 
-        for message in news.keys() - self._logged:
-            logger.log(news[message], "%s", message)
-        self._logged = set(news)
+        for message in levels_by_message.keys() - self._logged_messages:
+            logger.log(levels_by_message[message], "%s", message)
+        self._logged_messages = set(levels_by_message)
 
 
 def _list_news(overview: Overview) -> Iterator[tuple[str, int]]:
@@ -752,20 +834,20 @@ def _list_news(overview: Overview) -> Iterator[tuple[str, int]]:
     for name in overview.list_offline(overview.members):
         yield f"the member {name} is offline", logging.WARNING
 
-    for other in overview.other_versions:
-        yield f"the site takes no part in the study {other.name}, because {other}", logging.INFO
+    for unreadable_study in overview.other_versions:
+        yield f"the site takes no part in the study {unreadable_study.name}, because {unreadable_study}", logging.INFO
     for view in overview.studies:
-        own = view.sites.get(overview.name)
-        part = f"; here {own}" if own else ""
-        yield f"the study {view.name} of {view.proposer}: {view.stage}{part}", logging.INFO
+        own_answer = view.sites.get(overview.name)
+        own_answer_text = f"; here {own_answer}" if own_answer else ""
+        yield f"the study {view.name} of {view.proposer}: {view.stage}{own_answer_text}", logging.INFO
 
-        findings = [item.sentence for item in view.check.findings] if view.check else []
+        findings = [finding.sentence for finding in view.check.findings] if view.check else []
         node_problems = view.progress.problems if view.progress else ()
         for problem in (*findings, *view.ignored, *node_problems):
             yield f"the study {view.name}: {problem}", logging.WARNING
 
 
-def _without_rules(policy: SitePolicy, names: Iterable[str]) -> SitePolicy:
+def _remove_standing_consent(policy: SitePolicy, names: Iterable[str]) -> SitePolicy:
     """Return the policy without standing consent for these data sets."""
     datasets = {name: policy.datasets[name].model_copy(update={"approve": ()}) for name in names}
     return policy.model_copy(update={"datasets": policy.datasets | datasets})
@@ -781,12 +863,14 @@ def exiting_on_error() -> Iterator[None]:
         raise SystemExit(EXIT_USAGE if isinstance(error, OSError) else get_exit_code(error)) from None
 
 
-def _read_decisions(inbox: Inbox) -> Iterator[bytes]:
-    with suppress(FlobcError, OSError):  # the site's steps report this
+def _read_pending_decisions(inbox: Inbox) -> Iterator[bytes]:
+    """Yield the steward's encoded requests that wait in the inbox."""
+    with suppress(FlobcError, OSError):  # ``SiteService.step`` reports an unreadable inbox later
         yield from inbox.read_all("decisions").values()
 
 
 def _describe_pause(dataset: str, member: str, study: str) -> str:
+    """Return why standing consent is paused for a member. An empty ``member`` stands for all members."""
     if not member:
         return (
             f"The study {study} did not fit the data set {dataset}, or the site has lost its record. The data set now "

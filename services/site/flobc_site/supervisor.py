@@ -61,7 +61,7 @@ from flobc.studies.site.study_folder import (
     PLAN,
     PROGRESS,
     RESULT,
-    Plan,
+    NodePlan,
     Progress,
     get_node,
 )
@@ -73,11 +73,11 @@ from flobc_site.on_demand import OnDemandServer
 from flobc_site.study_reader import StudyReader
 
 _POLL_S = 0.25
-_REVIEW_S = 10.0
+_SLOW_CHECKS_INTERVAL_S = 10.0
 """The pause between two searches for notices, each of which reads several blocks."""
-_LONGEST_REST_S = 300.0
+_MAX_BACKOFF_S = 300.0
 """A study whose scripts have finished waits at most this long for its export."""
-_QUIET_S = 60.0
+_STALL_MARGIN_S = 60.0
 """A chain stands still if a round takes twice its timeout and this much more, which nodes need for their start."""
 _LOG_TAIL_BYTES = 8192
 _MAX_PROBLEMS = 20
@@ -100,7 +100,7 @@ class Supervisor:
         self._inputs = inputs
         self._work = work
         self._job = Job(inputs, data)
-        self._plan = Plan.model_validate_json((inputs / PLAN).read_bytes())
+        self._plan = NodePlan.model_validate_json((inputs / PLAN).read_bytes())
         files = inputs / "files"
         self._study = read_proof(decode_document(StudyProof, (files / "study").read_bytes(), "study"))
         self._tls = TlsSettings(files / "grpc_ca", files / "grpc_certificate", files / "grpc_key")
@@ -111,14 +111,14 @@ class Supervisor:
         self._recomputes = bool(self._plan.listen) and is_recomputed(self._study.proposed.proposal)
 
         self._annotations = build_annotations(self._study)
-        self._watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
+        self._notice_watch = NoticeWatch(self._study.genesis.params, sites=self._annotations.sites)
         self._notices: list[str] = []
 
         now_s = time.monotonic()
-        self._advanced_s = now_s
-        self._reviewed_s = now_s
-        self._read_log_s = now_s
-        self._rest_s = _REVIEW_S / 2
+        self._last_block_s = now_s
+        self._last_slow_checks_s = now_s
+        self._last_log_read_s = now_s
+        self._backoff_s = _SLOW_CHECKS_INTERVAL_S / 2
 
         os.environ.update(self._plan.environment)
         os.environ.update({f"FLOBC_{path.name.upper()}": str(path) for path in files.iterdir()})
@@ -134,7 +134,7 @@ class Supervisor:
             FlobcError: If the data set has changed, or a process cannot start.
         """
         if not self._has_result:
-            self._require_data()
+            self._require_approved_data()
             write_atomically(self._work / _USED_DATA / self._plan.data, [])
 
         for name in NODES:
@@ -153,7 +153,7 @@ class Supervisor:
     def fail(self, error: Exception) -> int:
         """Report why the supervisor ends, and return its exit code."""
         logger.error("the study's nodes stop", exc_info=error)
-        self._report(failure=describe_failure(error))
+        self._update_progress(failure=describe_failure(error))
         return EXIT_STOPPED
 
     def run(self, stopping: threading.Event) -> int:
@@ -161,23 +161,25 @@ class Supervisor:
         explorer = OnDemandServer(self._build_launch("explorer"))
         try:
             if has_extra("explorer"):
-                self._report(explorer=explorer.listen(_choose_address("explorer")))
+                self._update_progress(explorer=explorer.listen(_choose_address("explorer")))
 
             with closing(watch_ledgers([str(self._progress.ledger)], self._tls, self._study.genesis, ASKING)) as reader:
                 while not stopping.wait(_POLL_S):
-                    self._require_nodes()
+                    self._require_nodes_running()
                     with suppress(TransientError):  # the ledger is starting, or waits for Kafka
                         self._poll(reader)
-                    self._report(problems=self._list_problems(), is_stalled=self._is_stalled())
+                    self._update_progress(problems=self._list_problems(), is_stalled=self._is_stalled())
         except Exception as error:  # the export runs the task's own code
             return self.fail(error)
         finally:
             explorer.close()
-            for names in (NODES[:-1], NODES[-1:]):  # the ledger needs Redis until it ends
+            # Redis, the last of NODES, is stopped after all others, because the ledger needs it until it ends.
+            for names in (NODES[:-1], NODES[-1:]):
                 stop_processes([get_node(self._work, name) for name in names])
         return 0
 
     def _build_launch(self, role: str) -> Launch:
+        """Return how to start the node with this role: its process, its package and its ``FLOBC_`` variables."""
         plan = self._plan
         settings = {
             "DATA": self._work / role,
@@ -185,13 +187,13 @@ class Supervisor:
             "LEDGERS": self._progress.ledger,
             "LISTEN": plan.listen if role == "validator" else self._progress.ledger,
             "ROUNDS": plan.rounds,
-            "METRICS": _find_forwarded(f"{role} metrics") or _choose_metrics(role),
+            "METRICS": _find_forwarded(f"{role} metrics") or _choose_metrics_address(role),
         }
 
         if role in ("trainer", "validator"):
             settings |= {"KEY": self._inputs / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
-            data = self._job.find_data(TRAIN if role == "trainer" else VALIDATION)
-            settings |= {"DATA_SETS": data, "DP_EPSILON": plan.dp_epsilon or 0}
+            data_directory = self._job.find_data(TRAIN if role == "trainer" else VALIDATION)
+            settings |= {"DATA_SETS": data_directory, "DP_EPSILON": plan.dp_epsilon or 0}
         if role == "validator":
             settings["KEEP_PAYLOADS"] = self._recomputes
             settings["VALIDATOR_PARTITION"] = "shared"  # all of the site's data, which its check has counted
@@ -202,13 +204,13 @@ class Supervisor:
         environment |= self._job.plan.choose_hardware(role)
         return Launch(get_node(self._work, role), role, f"flobc_{role}", environment)
 
-    def _require_data(self) -> None:
+    def _require_approved_data(self) -> None:
         """Raise FlobcError unless the data set is the one to which the site has consented (STUDY-18)."""
         if self._job.hash_data() != self._plan.data:
-            self._report(has_other_data=True)
+            self._update_progress(has_other_data=True)
             raise FlobcError(f"The data set {self._plan.dataset} has changed.")
 
-    def _require_nodes(self) -> None:
+    def _require_nodes_running(self) -> None:
         for role in self._roles:
             if get_node(self._work, role).pid is None:
                 raise FlobcError(f"The {role} ended: {self._read_last_message(role) or 'its log says nothing.'}")
@@ -218,40 +220,41 @@ class Supervisor:
         height = reader.read_height()
         now_s = time.monotonic()
         if height != self._progress.height:
-            self._advanced_s = now_s
-            self._report(height=height)
+            self._last_block_s = now_s
+            self._update_progress(height=height)
 
         if height >= self._plan.rounds and not self._has_result:
             self._export()
-        elif height and now_s > self._reviewed_s + _REVIEW_S:
-            self._reviewed_s = now_s
-            self._review(reader)
+        elif height > 0 and now_s > self._last_slow_checks_s + _SLOW_CHECKS_INTERVAL_S:
+            self._last_slow_checks_s = now_s
+            self._run_slow_checks(reader)
 
-    def _review(self, reader: ChainReader) -> None:
+    def _run_slow_checks(self, reader: ChainReader) -> None:
         """Do the slower checks: of the data set, for notices in the new blocks, and for an early end."""
         if not self._has_result:
-            self._require_data()
+            self._require_approved_data()
 
         with closing(reader.reopen()) as chain:
-            self._watch.catch_up(chain.light_client, chain.block, chain.height)
-            notices = self._watch.list_notices() + read_attendance(chain, chain.height).list_notices()
+            self._notice_watch.catch_up(chain.light_client, chain.block, chain.height)
+            notices = self._notice_watch.list_notices() + read_attendance(chain, chain.height).list_notices()
         self._notices = list_sentences(notices, self._annotations)
-        self._report(site_table=self._watch.build_table(self._study.genesis.metric_name))
+        self._update_progress(site_table=self._notice_watch.build_table(self._study.genesis.metric_name))
 
         if not self._has_result and self._has_ended_early():
             self._export()
 
     def _has_ended_early(self) -> bool:
-        """Return whether the study's scripts have finished before its last round.
+        """Return whether the study's training scripts have finished before its last round.
 
-        The proof needs the whole log, so it is read only if blocks stop, and with a backoff.
+        Proving this takes the chain's whole log. So the log is read only while no new blocks arrive, and the pause
+        between two reads doubles each time. During a pause, the answer is False.
         """
-        is_resting = time.monotonic() > max(self._advanced_s, self._read_log_s) + self._rest_s
-        if not (is_resting and is_script(self._study.genesis.task)):
+        has_waited_enough = time.monotonic() > max(self._last_block_s, self._last_log_read_s) + self._backoff_s
+        if not (has_waited_enough and is_script(self._study.genesis.task)):
             return False
 
-        self._read_log_s = time.monotonic()
-        self._rest_s = min(2 * self._rest_s, _LONGEST_REST_S)
+        self._last_log_read_s = time.monotonic()
+        self._backoff_s = min(2 * self._backoff_s, _MAX_BACKOFF_S)
         with closing(self._open_chain()) as reader:
             return has_ended_early(reader.genesis, reader.records(), reader.height)
 
@@ -260,24 +263,26 @@ class Supervisor:
         return StudyReader(str(self._progress.ledger), self._tls, kafka, self._study.genesis, self._work / "validator")
 
     @property
-    def _quiet_s(self) -> float:
-        return _QUIET_S + 2 * self._study.genesis.params.sync.round_timeout_ms / 1000
+    def _stall_timeout_s(self) -> float:
+        return _STALL_MARGIN_S + 2 * self._study.genesis.params.sync.round_timeout_ms / 1000
 
     def _is_stalled(self) -> bool:
-        return not self._has_result and time.monotonic() > self._advanced_s + self._quiet_s
+        return not self._has_result and time.monotonic() > self._last_block_s + self._stall_timeout_s
 
     def _list_problems(self) -> tuple[str, ...]:
+        """Return sentences about unhealthy nodes, the chain's notices, throttling by Kafka, and a stalled chain."""
         if self._has_result:
             return ()
 
         problems = [line for role in self._roles for line in read_health_issues(self._work / role)] + self._notices
-        # The site itself reports its certificates.
+
+        # Of the nodes' connection warnings, only throttling is passed on. The site reports expiring certificates.
         warnings = [read_health_issues(self._work / role, connection_monitor.FILE_NAME) for role in self._roles]
         if any(connection_monitor.describe_throttling() in lines for lines in warnings):
             problems.append(connection_monitor.describe_throttling("the study's nodes"))
 
         if self._is_stalled():
-            problems.append(f"There has been no new block for more than {self._quiet_s:.0f} s.")
+            problems.append(f"There has been no new block for more than {self._stall_timeout_s:.0f} s.")
             messages = {role: self._read_last_message(role) for role in self._roles}
             problems += [f"The {role} last warned: {message}" for role, message in messages.items() if message]
         return tuple(problem[:MAX_SENTENCE] for problem in problems[:_MAX_PROBLEMS])
@@ -300,10 +305,13 @@ class Supervisor:
         return ""
 
     def _export(self) -> None:
-        """Stop the trainer, so that its count of updates is final, and write the result."""
+        """Stop the trainer, export and measure the best model, and write the archive with the model and the chain.
+
+        The trainer is stopped first, so that its count of published updates is final.
+        """
         self._roles = [role for role in self._roles if role != "trainer"]
         stop_processes([get_node(self._work, "trainer")])
-        self._require_data()
+        self._require_approved_data()
 
         folder = self._work / "export"
         shutil.rmtree(folder, ignore_errors=True)
@@ -313,15 +321,15 @@ class Supervisor:
                 height = choose_height(reader)
                 export_folder(reader, folder / MODEL, height, self._job.task)
                 export_chain(reader, folder / CHAIN, payloads=False)
-                measured = self._measure(read_model(reader, height))
+                measurement = self._measure(read_model(reader, height))
                 if self._recomputes:  # last, because the validator may be behind the ledger
-                    measured = measured.model_copy(update={"recomputed": self._recompute(reader)})
+                    measurement = measurement.model_copy(update={"recomputed": self._recompute(reader)})
         except TransientError as error:
             raise FlobcError(f"The model cannot be exported: {error}") from error
 
         # The result comes last, because the site reads the measurement as soon as the result exists.
-        write_atomically(self._work / MEASUREMENT, [measured.model_dump_json().encode()])
-        self._require_data()
+        write_atomically(self._work / MEASUREMENT, [measurement.model_dump_json().encode()])
+        self._require_approved_data()
         with replace_atomically(self._work / RESULT) as file, zipfile.ZipFile(file, "w") as archive:
             for path in sorted(folder.rglob("*")):
                 archive.write(path, path.relative_to(folder))
@@ -329,11 +337,17 @@ class Supervisor:
         self._has_result = True
 
     def _recompute(self, reader: ChainReader) -> int:
-        """Return how many models follow from the stored updates (STUDY-23), or raise VerificationError."""
+        """Recompute the chain's models from the stored updates (STUDY-23), and return how many were recomputed.
+
+        If the study has ``keep_updates``, also export the updates for an auditor.
+
+        Raises:
+            VerificationError: If the chain is invalid. The failure is first written to the progress file.
+        """
         try:
             report = verify_chain(reader, full=True)
         except VerificationError as error:
-            self._report(has_invalid_chain=True, failure=describe_failure(error))
+            self._update_progress(has_invalid_chain=True, failure=describe_failure(error))
             raise
         for warning in report.warnings:
             logger.warning("%s", warning)
@@ -347,6 +361,7 @@ class Supervisor:
 
     def _measure(self, model: Vector) -> SiteMeasurement:
         """Return the site's statistics. A failure leaves a gap in the results, but the site still gets its model."""
+        # The folder has one file for each version of the data set with which the nodes have run.
         has_changed_data = len(list((self._work / _USED_DATA).glob("[!.]*"))) > 1
         try:
             return SiteMeasurement(figures=self._job.measure(model), has_changed_data=has_changed_data)
@@ -354,7 +369,7 @@ class Supervisor:
             logger.error("the model cannot be measured", exc_info=error)
             return SiteMeasurement(failure=describe_failure(error), has_changed_data=has_changed_data)
 
-    def _report(self, **changes: object) -> None:
+    def _update_progress(self, **changes: object) -> None:
         progress = self._progress.model_copy(update=changes)
         if progress != self._progress:
             self._progress = progress
@@ -371,7 +386,7 @@ def _choose_address(role: str) -> str:
     return _find_forwarded(role) or f"{HOST}:{find_free_port(HOST)}"
 
 
-def _choose_metrics(role: str) -> str:
+def _choose_metrics_address(role: str) -> str:
     """Return where a node serves its metrics: on consecutive ports from that of ``FLOBC_METRICS``, or nowhere."""
     host, _, port = os.environ.get("FLOBC_METRICS", "").rpartition(":")
     if not port or role not in METRICS_ROLES:
@@ -381,18 +396,22 @@ def _choose_metrics(role: str) -> str:
     return f"{host}:{int(port) + METRICS_ROLES.index(role)}"
 
 
-def _await_stop(stopping: threading.Event) -> None:
-    """Set ``stopping`` after SIGTERM, or when the site closes the input. That also happens if the site is killed."""
-    signalled, signalling = os.pipe()
-    signal.signal(signal.SIGTERM, lambda *_: os.write(signalling, b"."))  # a handler must not take a lock
+def _watch_for_stop(stopping: threading.Event) -> None:
+    """Start threads that set ``stopping`` after SIGTERM, or when the site closes this process's standard input.
+
+    The input is also closed if the site is killed. This function returns at once.
+    """
+    read_end, write_end = os.pipe()
+    signal.signal(signal.SIGTERM, lambda *_: os.write(write_end, b"."))  # a handler must not take a lock
 
     def wait(descriptor: int) -> None:
         os.read(descriptor, 1)
         stopping.set()
 
-    descriptors = [signalled]
-    if stat.S_ISFIFO(os.fstat(0).st_mode):
-        descriptors.append(0)
+    descriptors = [read_end]
+    stdin_descriptor = 0
+    if stat.S_ISFIFO(os.fstat(stdin_descriptor).st_mode):
+        descriptors.append(stdin_descriptor)
     for descriptor in descriptors:
         threading.Thread(target=wait, args=(descriptor,), daemon=True).start()
 
@@ -407,13 +426,13 @@ def main() -> int:
         node = supervisor.start()  # before any thread starts, which would rule out forks
     except (FlobcError, OSError) as error:
         return supervisor.fail(error)
-    if node is not None:
+    if node is not None:  # this process is a fork, and runs one node instead of the supervisor
         del sys.argv[1:]
         become(node)
         return 0
 
     stopping = threading.Event()
-    _await_stop(stopping)
+    _watch_for_stop(stopping)
     return supervisor.run(stopping)
 
 

@@ -25,7 +25,7 @@ class Tunnels:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._sockets: set[socket.socket] = set()
-        self._clients: Counter[tuple[socket.socket, str]] = Counter()
+        self._connection_counts: Counter[tuple[socket.socket, str]] = Counter()
         self._is_closed = False
 
     def serve(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
@@ -44,16 +44,16 @@ class Tunnels:
         Raises:
             OSError: If a socket is already closed, or ``close`` was called.
         """
-        with server, self._holding(client), self._holding(server):
+        with server, self._tracking(client), self._tracking(server):
             for side in (client, server):
                 side.settimeout(None)
                 side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 side.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
-            back = threading.Thread(target=_copy, args=(server, client), name="flobc-tunnel", daemon=True)
-            back.start()
+            reply_thread = threading.Thread(target=_copy, args=(server, client), name="flobc-tunnel", daemon=True)
+            reply_thread.start()
             _copy(client, server)
-            back.join()
+            reply_thread.join()
 
     def close(self) -> None:
         """End all listeners and tunnels, and refuse later ones."""
@@ -62,21 +62,23 @@ class Tunnels:
             _shut_down(*self._sockets)
 
     @contextmanager
-    def _holding(self, held: socket.socket) -> Iterator[None]:
-        with held:
+    def _tracking(self, tracked_socket: socket.socket) -> Iterator[None]:
+        """Context manager: register a socket so that ``close`` can shut it down, and close the socket on exit."""
+        with tracked_socket:
             try:
                 with self._lock:
                     if self._is_closed:
                         raise ConnectionAbortedError
-                    self._sockets.add(held)
+                    self._sockets.add(tracked_socket)
                 yield
             finally:
                 with self._lock:
-                    self._sockets.discard(held)
+                    self._sockets.discard(tracked_socket)
 
     def _accept(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
+        """Accept clients until ``close`` is called. Only the first error is logged, and no error ends the loop."""
         has_warned = False
-        with suppress(ConnectionAbortedError), self._holding(listener):
+        with suppress(ConnectionAbortedError), self._tracking(listener):
             while not self._is_closed:
                 try:
                     self._accept_one(listener, handle)
@@ -88,6 +90,7 @@ class Tunnels:
                         time.sleep(_RETRY_S)
 
     def _accept_one(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
+        """Accept one client and handle it in a new thread, unless its host already has ``MAX_CONNECTIONS``."""
         client, (host, *_) = listener.accept()
 
         def run() -> None:
@@ -96,14 +99,14 @@ class Tunnels:
                     handle(client)
             finally:
                 with self._lock:
-                    self._clients -= Counter([(listener, host)])
+                    self._connection_counts -= Counter([(listener, host)])
 
         with self._lock:
-            if self._clients[listener, host] >= MAX_CONNECTIONS:
+            if self._connection_counts[listener, host] >= MAX_CONNECTIONS:
                 client.close()
                 raise ConnectionRefusedError(f"{host} already has {MAX_CONNECTIONS}")
             threading.Thread(target=run, name="flobc-tunnel", daemon=True).start()
-            self._clients[listener, host] += 1
+            self._connection_counts[listener, host] += 1
 
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
